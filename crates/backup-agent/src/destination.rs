@@ -13,7 +13,7 @@ use backup::store::{Store, StoreError};
 use env::{Disk, small_file};
 use telemetry::log;
 
-use crate::read_record;
+use crate::local_record::{self, UnreadableRecord};
 
 /// The reason why the member cannot write to its archive.
 #[derive(Debug, thiserror::Error)]
@@ -21,6 +21,9 @@ pub enum DestinationError {
     /// The object storage failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// It is unknown which archive the member has used.
+    #[error(transparent)]
+    Record(#[from] UnreadableRecord),
     /// The URL no longer leads to the recorded archive.
     #[error(
         "{url} {found}, but this member has written backups there. Check the mount or the bucket. To begin a new archive, \
@@ -43,27 +46,32 @@ impl Destination {
         Self { disk, path: member_dir.join(DESTINATION_FILE), address: address(url) }
     }
 
-    fn read(&self) -> Option<records::Destination> {
-        read_record(&*self.disk, &self.path)
+    fn read(&self) -> Result<Option<records::Destination>, DestinationError> {
+        Ok(local_record::read(&*self.disk, &self.path)?)
     }
 
     /// Returns whether the member has ever used an archive.
-    pub fn has_any(&self) -> bool {
-        self.read().is_some()
+    pub fn has_any(&self) -> Result<bool, DestinationError> {
+        Ok(self.read()?.is_some())
     }
 
     /// Returns the recorded manifest of the archive at the current URL, or `None` if nothing is recorded for this URL.
     /// The file is read on each call, so that deleting it takes effect without a restart.
-    pub fn expected(&self) -> Option<Manifest> {
-        self.read().filter(|record| record.url == self.address).map(|record| record.manifest)
+    pub fn expected(&self) -> Result<Option<Manifest>, DestinationError> {
+        match self.read()? {
+            Some(record) if record.url == self.address => Ok(Some(record.manifest)),
+            Some(_) | None => Ok(None),
+        }
     }
 
     /// Records the archive in the data directory. A failure is only logged.
     pub fn remember(&self, manifest: &Manifest) {
         let record = records::Destination { url: self.address.clone(), manifest: manifest.clone() };
-        if self.read().as_ref() != Some(&record)
-            && let Err(error) = small_file::replace(&*self.disk, &self.path, &records::write(&record))
-        {
+        if matches!(self.read(), Ok(Some(stored)) if stored == record) {
+            return;
+        }
+
+        if let Err(error) = small_file::replace(&*self.disk, &self.path, &records::write(&record)) {
             log::warn!("cannot record which archive this member writes to",
                 "path" => self.path.display().to_string(), "error" => types::os_reason(&error));
         }
@@ -80,7 +88,7 @@ impl Destination {
 
     /// Calls [`check`](Self::check) with the recorded archive, if there is one.
     pub async fn check_expected(&self, store: &Store) -> Result<(), DestinationError> {
-        let Some(expected) = self.expected() else { return Ok(()) };
+        let Some(expected) = self.expected()? else { return Ok(()) };
         self.check(store, &expected).await
     }
 
@@ -131,7 +139,7 @@ mod tests {
         let destination = Destination::new(Arc::new(SimDisk::new()), Path::new(""), "s3://bucket/path");
         let released = include_bytes!("../tests/data/backup-archive-2.json");
         small_file::replace(&*destination.disk, &destination.path, released).unwrap();
-        assert_eq!(destination.expected(), Some(manifest("a")));
+        assert_eq!(destination.expected().unwrap(), Some(manifest("a")));
     }
 
     #[test]
@@ -144,7 +152,11 @@ mod tests {
         ] {
             let disk = Arc::new(SimDisk::new());
             Destination::new(disk.clone(), Path::new(""), before).remember(&manifest("a"));
-            assert_eq!(Destination::new(disk, Path::new(""), after).expected().is_some(), is_same, "{after}");
+            assert_eq!(
+                Destination::new(disk, Path::new(""), after).expected().unwrap().is_some(),
+                is_same,
+                "{after}"
+            );
         }
     }
 
@@ -161,5 +173,17 @@ mod tests {
         store.put(&full, "x".into()).await.unwrap();
         destination.check(&store, &ours).await.unwrap();
         assert_eq!(store.get(&Name::Manifest).await.unwrap(), records::write(&ours));
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_record_does_not_allow_a_new_archive() {
+        let disk = SimDisk::new();
+        let destination = Destination::new(Arc::new(disk.clone()), Path::new(""), "s3://b/p");
+        destination.remember(&manifest("a"));
+        disk.fail_reads(&destination.path, 0..1);
+
+        let checked = destination.check_expected(&Store::in_memory()).await;
+        assert!(matches!(checked, Err(DestinationError::Record(_))), "{checked:?}");
+        assert!(destination.has_any().is_err());
     }
 }

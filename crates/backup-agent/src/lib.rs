@@ -37,6 +37,7 @@ mod holder_link;
 mod host;
 mod keyless;
 mod leader_contact;
+mod local_record;
 mod maintenance;
 mod memory_guard;
 pub mod panics;
@@ -50,16 +51,12 @@ mod status;
 mod tap;
 mod worker;
 
-use std::path::Path;
 use std::time::Duration;
 
 use backup::age::{KeyError, Recipient};
-use backup::records;
 use backup::retention::{Policy, PolicyError};
 use backup::store::{Missing, OpenError, Store, check_url};
 use backup::{Schedule, ScheduleError};
-use env::{Disk, OpenMode};
-use telemetry::log;
 
 pub use agent::{Agent, RunningAgent};
 pub use host::{Host, MemberSetup};
@@ -223,21 +220,6 @@ impl Options {
     fn is_directory(&self) -> bool {
         let url = self.store.url();
         url.starts_with('/') || url.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("file:"))
-    }
-}
-
-/// Reads a JSON record from the data directory. Returns `None` if it is missing or unreadable.
-fn read_record<T: serde::de::DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Option<T> {
-    let file = disk.open(path, OpenMode::Read).ok()?;
-    let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
-    let count = file.read_at(&mut bytes, 0).ok()?;
-    match records::read(&bytes[..count]) {
-        Ok(record) => Some(record),
-        Err(error) => {
-            log::warn!("ignoring an unreadable backup record in the data directory",
-                "path" => path.display().to_string(), "error" => error.to_string());
-            None
-        }
     }
 }
 

@@ -20,7 +20,7 @@ use backup::chunk::{Header, Rules, fingerprint};
 use backup::claim::{self, Claim, Role};
 use backup::layout::Name;
 use backup::members;
-use backup::records::{self, Manifest, Origin, Report, Shipper};
+use backup::records::{self, Manifest, Report, Shipper};
 use backup::redact::redacted;
 use backup::store::{Store, StoreError};
 use env::real::OsRandom;
@@ -38,6 +38,7 @@ use crate::entry_times::EntryTimes;
 use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
 use crate::leader_contact::LeaderContact;
+use crate::local_record::{self, UnreadableRecord};
 use crate::maintenance::Maintenance;
 use crate::scratch_restore::ScratchRestore;
 use crate::status::{Operation, Reporter};
@@ -73,8 +74,8 @@ pub struct Shipping {
     pub member: MemberId,
     /// This member's name.
     pub name: String,
-    /// If this member was restored from an archive: the ID of that archive and the restored point.
-    pub origin: Option<Origin>,
+    /// The file in which a restore from an archive has recorded the ID of that archive and the restored point.
+    pub origin_file: PathBuf,
     /// The settings that affect how entries are applied. Each chunk records them.
     pub rules: Rules,
     pub tap: Tap,
@@ -109,6 +110,10 @@ enum ShippingError {
     Age(#[from] AgeError),
     #[error(transparent)]
     Destination(#[from] DestinationError),
+    #[error(transparent)]
+    Record(#[from] UnreadableRecord),
+    #[error("cannot compare the archive with the WAL: {0}")]
+    Wal(#[from] wal::Error),
     #[error("{0}: the object storage did not answer within {seconds} seconds", seconds = CLAIM_TIMEOUT.as_secs())]
     Timeout(String),
     #[error(
@@ -411,7 +416,9 @@ impl Shipping {
             self.destination.check_expected(store).await?;
             contact.poll();
             let now = self.host.wall_clock();
-            let own = Own { cluster: self.cluster, origin: self.origin.clone(), now };
+            let origin = local_record::read(&**self.host.disk(), &self.origin_file)?;
+            let own = Own { cluster: self.cluster, origin, now };
+            let mut wal_error = None;
             let now = self.host.now();
             let mut known = |header: &Header| {
                 let seen = seen.entry(header.line).or_insert((header.last, now));
@@ -420,18 +427,27 @@ impl Shipping {
                 }
                 encrypted.insert(header.line, header.is_encrypted());
                 let known = self.look_up(header, contact.has_applied_all_before(seen.1), &mut witness);
+                // `NotYet` ends the attempt before it changes the archive.
+                let known = known.unwrap_or_else(|error| {
+                    wal_error = Some(error);
+                    Known::NotYet
+                });
                 if known == Known::NotYet {
                     awaited = (header.last.index.max(witness.index), seen.1);
                 }
                 known
             };
             let situation = Situation {
-                has_attached: self.destination.has_any(),
+                has_attached: self.destination.has_any()?,
                 has_quorum: contact.has_applied_all_before(started),
                 waits_for_peers: self.host.members().len() > 1
                     && self.unverified_since.is_none_or(|since| now < since + PEER_TIMEOUT),
             };
-            match attach_with(store, &own, situation, &mut known, &mut || OsRandom.next_u64()).await {
+            let attached = attach_with(store, &own, situation, &mut known, &mut || OsRandom.next_u64()).await;
+            if let Some(error) = wal_error {
+                return Err(error.into());
+            }
+            match attached {
                 Err(error @ AttachError::Unverified { .. }) => {
                     self.unverified_since.get_or_insert(now);
                     return Err(error.into());
@@ -486,31 +502,42 @@ impl Shipping {
     ///
     /// `witness` is an applied entry whose presence in the WAL shows that the entries before it are committed. It is
     /// advanced only if the chunk ends after it, so that a lagging WAL eventually reaches it.
-    fn look_up(&self, header: &Header, has_all: bool, witness: &mut LogPosition) -> Known {
+    fn look_up(
+        &self,
+        header: &Header,
+        has_all: bool,
+        witness: &mut LogPosition,
+    ) -> Result<Known, wal::Error> {
         let applied = self.backend.consistent_position();
         if applied.index < header.last.index {
-            return if has_all { Known::Never } else { Known::NotYet };
+            return Ok(if has_all { Known::Never } else { Known::NotYet });
         }
         if witness.index < header.last.index {
             *witness = applied;
         }
+
         let is_durable = self.backend.is_durable_in_wal(witness.index);
         let range = header.first()..=header.last.index;
-        let entries =
-            wal::read_committed_range(&**self.host.disk(), &self.wal_dir, range, *witness, usize::MAX);
-        match &entries.unwrap_or_default()[..] {
-            found @ [.., last] if last.index == header.last.index => {
-                // The archive may hold these entries unchanged, as the first retcd release wrote them, or with login
-                // tokens redacted. The two forms can have different fingerprints, so try both.
-                let unchanged = found.iter().fold(0, fingerprint);
-                Known::Fingerprint(match unchanged == header.fingerprint {
-                    true => unchanged,
-                    false => found.iter().fold(0, |before, entry| fingerprint(before, &redacted(entry))),
-                })
+        let read = wal::read_committed_range(&**self.host.disk(), &self.wal_dir, range, *witness, usize::MAX);
+        let entries = match read {
+            Ok(entries) => entries,
+            // Unlike purged or damaged entries, these may be readable at the next attempt.
+            Err(wal::HistoryError::Wal(error @ wal::Error::Io { .. })) if !error.is_damage() => {
+                return Err(error);
             }
-            _ if is_durable => Known::Gone,
-            _ => Known::NotYet,
+            Err(_) => Vec::new(),
+        };
+        if entries.last().is_none_or(|last| last.index != header.last.index) {
+            return Ok(if is_durable { Known::Gone } else { Known::NotYet });
         }
+
+        // The archive may hold these entries unchanged, as the first retcd release wrote them, or with login tokens
+        // redacted. The two forms can have different fingerprints, so try both.
+        let unchanged = entries.iter().fold(0, fingerprint);
+        if unchanged == header.fingerprint {
+            return Ok(Known::Fingerprint(unchanged));
+        }
+        Ok(Known::Fingerprint(entries.iter().fold(0, |before, entry| fingerprint(before, &redacted(entry)))))
     }
 
     /// Returns the position after which a new timeline starts, given the last applied entry.
@@ -858,11 +885,14 @@ mod tests {
             tokio::time::timeout(Duration::from_secs(60), caught_up).await.is_ok()
         };
         let witness = &mut LogPosition::default();
-        assert_eq!(member.shipping.look_up(&header, true, witness), Known::NotYet);
+        assert_eq!(member.shipping.look_up(&header, true, witness).unwrap(), Known::NotYet);
         assert!(!catches_up(&mut member.shipping).await);
         member.complete_the_wal_write();
         assert!(catches_up(&mut member.shipping).await);
-        assert_eq!(member.shipping.look_up(&header, true, witness), Known::Fingerprint(header.fingerprint));
+        assert_eq!(
+            member.shipping.look_up(&header, true, witness).unwrap(),
+            Known::Fingerprint(header.fingerprint)
+        );
     }
 
     #[tokio::test]
@@ -878,7 +908,7 @@ mod tests {
         let (header, _) = builder.finish(None, &[]).unwrap();
         let witness = &mut LogPosition::default();
         let mut chunker = Chunker::new(1, LogPosition::default(), Moment::default(), Moment::default(), last);
-        assert_eq!(member.shipping.look_up(&header, true, witness), Known::NotYet);
+        assert_eq!(member.shipping.look_up(&header, true, witness).unwrap(), Known::NotYet);
         assert!(member.poll(&mut chunker).is_none());
 
         // The WAL reaches the entry that was applied then, while the member stays ahead of it.
@@ -887,7 +917,31 @@ mod tests {
         member.shipping.backend.set_durable_index(APPLIED.index);
         let later = LogPosition { index: APPLIED.index + 1, ..APPLIED };
         member.shipping.backend.append(WriteSet { applied: Some(later), ..WriteSet::default() });
-        assert_eq!(member.shipping.look_up(&header, true, witness), Known::Fingerprint(header.fingerprint));
+        assert_eq!(
+            member.shipping.look_up(&header, true, witness).unwrap(),
+            Known::Fingerprint(header.fingerprint)
+        );
         assert!(matches!(member.poll(&mut chunker), Some(Next::Chunk)));
+    }
+
+    #[tokio::test]
+    async fn a_failed_read_of_the_wal_does_not_pass_for_purged_entries() {
+        let mut member = Stalled::new();
+        member.complete_the_wal_write();
+        let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
+        entries().iter().for_each(|entry| builder.push(Moment(1), entry));
+        let (header, _) = builder.finish(None, &[]).unwrap();
+
+        member.shipping.wal_dir = "unmounted".into();
+        assert!(member.shipping.look_up(&header, true, &mut LogPosition::default()).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_member_does_not_attach_while_its_origin_is_unreadable() {
+        let mut member = Stalled::new();
+        member.shipping.host.disk().create_dir_all(&member.shipping.origin_file, 0o700).unwrap();
+
+        let mut contact = LeaderContact::new(member.shipping.host.clone());
+        assert!(matches!(member.shipping.attach(&mut contact).await, Err(ShippingError::Record(_))));
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use backup::records::ORIGIN_FILE;
 use backup::store::{Missing, OpenError, Store, display_url};
 use telemetry::log;
 use tokio::sync::watch;
@@ -20,7 +19,7 @@ use crate::scratch_restore::ScratchRestore;
 use crate::shipper::Shipping;
 use crate::status::{Operation, Reporter};
 use crate::tap::Tap;
-use crate::{MemberSetup, Settings, SettingsError, read_record};
+use crate::{MemberSetup, Settings, SettingsError};
 
 /// The interval between two attempts to open the archive.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -132,7 +131,7 @@ impl Worker {
                 &self.setup.member_dir,
                 options.store.clone(),
             ),
-            origin: read_record(&**host.disk(), &self.setup.member_dir.join(ORIGIN_FILE)),
+            origin_file: self.setup.member_dir.join(backup::records::ORIGIN_FILE),
             holder: HolderLink::new(host.clone()),
             clock_check: ClockCheck::default(),
             removed_members: backup::members::RemovedMembers::default(),
@@ -174,7 +173,8 @@ impl Worker {
     }
 
     async fn try_open(&self, destination: &Destination) -> Result<Store, String> {
-        let missing = if destination.expected().is_some() { Missing::Refused } else { Missing::Made };
+        let expected = destination.expected().map_err(|error| error.to_string())?;
+        let missing = if expected.is_some() { Missing::Refused } else { Missing::Made };
         let url = self.settings.url.clone();
         let open = move || Store::open(&url, missing, &|name| std::env::var(name).ok());
         let opened =

@@ -47,10 +47,14 @@ pub async fn mirror(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> 
 async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Result<bool, MirrorError> {
     let (source, target) = (from.catalog().await?, to.catalog().await?);
     let manifest = from.get(&Name::Manifest).await?;
-    let archive = |bytes: &[u8]| records::read::<Manifest>(bytes).map(|manifest| manifest.archive).ok();
+
     if target.has_manifest {
         let found = to.get(&Name::Manifest).await?;
-        if archive(&found) != archive(&manifest) {
+        let is_same = match (records::read::<Manifest>(&found), records::read::<Manifest>(&manifest)) {
+            (Ok(target), Ok(source)) => target.archive == source.archive,
+            _ => found == manifest,
+        };
+        if !is_same {
             return Err(MirrorError::Another { url: to.url().to_owned() });
         }
     } else {
@@ -132,5 +136,15 @@ mod tests {
         let other = Store::in_memory();
         other.put(&Name::Manifest, manifest("b")).await.unwrap();
         assert!(matches!(copied(&other).await, Err(MirrorError::Another { .. })));
+    }
+
+    #[tokio::test]
+    async fn two_unreadable_manifests_do_not_pass_for_the_same_archive() {
+        let from = Store::in_memory();
+        let to = Store::in_memory();
+        from.put(&Name::Manifest, "one".into()).await.unwrap();
+        to.put(&Name::Manifest, "another".into()).await.unwrap();
+
+        assert!(matches!(mirror(&from, &to, &mut |_| {}).await, Err(MirrorError::Another { .. })));
     }
 }
