@@ -63,9 +63,14 @@ pub(crate) fn before_start(disk: &Arc<dyn Disk>, options: &Options) {
     let setup = &options.bootstrap;
     let db = setup.snap_dir().join("db");
     let exceeds_budget = options.archive().is_some() && {
-        let budget = WalBudget::new(setup).bytes(db.metadata().map_or(0, |file| file.len()));
-        let segments = archive_hold::segments(&**disk, &setup.wal_dir(), options.max_wals);
-        segments.is_ok_and(|segments| ArchiveHold::default().decide(0, &segments, budget) == Hold::Exceeded)
+        let budget = WalBudget::new(setup).known_bytes(db.metadata().map_or(0, |file| file.len()));
+        match (archive_hold::segments(&**disk, &setup.wal_dir(), options.max_wals), budget) {
+            (Ok(segments), Some(budget)) => {
+                ArchiveHold::default().decide(0, &segments, budget) == Hold::Exceeded
+            }
+            // The purge thread decides once the member runs.
+            (Err(_), _) | (_, None) => false,
+        }
     };
 
     if exceeds_budget || is_space_low(&setup.wal_dir()) {

@@ -2,6 +2,7 @@
 //!
 //! Lagging followers and the backup archive share this budget: each needs the newest part of the same files.
 
+use std::cell::Cell;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
@@ -18,6 +19,8 @@ const RESERVE_BYTES: u64 = 1 << 30;
 pub(super) struct WalBudget {
     wal_dir: PathBuf,
     shares_disk_with_database: bool,
+    /// The last successful measurement of the WAL's disk.
+    free_bytes: Cell<Option<u64>>,
 }
 
 impl WalBudget {
@@ -27,13 +30,22 @@ impl WalBudget {
         Self {
             wal_dir: setup.wal_dir(),
             shares_disk_with_database: wal.zip(database).is_none_or(|(wal, database)| wal == database),
+            free_bytes: Cell::new(None),
         }
     }
 
-    /// Returns the current budget, which is 0 if the free space is unknown.
+    /// Returns the current budget. It is 0 while the free space has never been known, so that the WAL cannot fill the disk.
     pub fn bytes(&self, database_bytes: u64) -> u64 {
-        let free_bytes = disk_space::free_bytes(&self.wal_dir).unwrap_or(0);
-        self.limit_bytes(database_bytes, free_bytes)
+        self.known_bytes(database_bytes).unwrap_or(0)
+    }
+
+    /// Returns the current budget, or `None` if the free space has never been known.
+    pub fn known_bytes(&self, database_bytes: u64) -> Option<u64> {
+        // One failed measurement must not release the kept segments.
+        if let Some(measured) = disk_space::free_bytes(&self.wal_dir) {
+            self.free_bytes.set(Some(measured));
+        }
+        Some(self.limit_bytes(database_bytes, self.free_bytes.get()?))
     }
 
     /// What is kept is no longer free, so it takes at most half of the available space.
@@ -53,6 +65,7 @@ mod tests {
         let budgets = [true, false].map(|shares_disk_with_database| WalBudget {
             wal_dir: PathBuf::new(),
             shares_disk_with_database,
+            free_bytes: Cell::new(None),
         });
         for (database, free, limits) in [
             (0, 100, [4, 4]),
@@ -67,5 +80,16 @@ mod tests {
                 limits
             );
         }
+    }
+
+    #[test]
+    fn a_failed_measurement_keeps_the_last_budget() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal_dir = dir.path().join("missing");
+        let budget = WalBudget { wal_dir, shares_disk_with_database: true, free_bytes: Cell::new(None) };
+        assert_eq!((budget.known_bytes(0), budget.bytes(0)), (None, 0));
+
+        budget.free_bytes.set(Some(100 << 30));
+        assert_eq!(budget.bytes(0), MIN_LIMIT_BYTES);
     }
 }

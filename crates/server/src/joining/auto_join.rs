@@ -19,6 +19,8 @@ use crate::config::Config;
 use crate::log;
 use crate::node::Node;
 use crate::old_peers::{self, Known, OldCluster};
+use crate::run::RunError;
+use crate::start::StartError;
 
 /// The timeout of one request to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,13 +84,13 @@ pub enum Error {
 /// set or the member already has a WAL.
 ///
 /// # Errors
-/// The cluster does not answer, or refuses to add the member.
-pub async fn begin(config: &Config, peers: &peer::Client) -> Result<Option<Config>, Error> {
+/// The WAL directory cannot be listed, or the cluster does not answer or refuses to add the member.
+pub async fn begin(config: &Config, peers: &peer::Client) -> Result<Option<Config>, RunError> {
     if config.join.is_empty() {
         return Ok(None);
     }
-    // An unreadable WAL directory is reported later, when the WAL is opened.
-    if wal::exists(&env::real::RealDisk, &config.wal_path()).unwrap_or(false) {
+    let is_restart = wal::exists(&env::real::RealDisk, &config.wal_path());
+    if is_restart.map_err(|error| StartError::Bootstrap(error.into()))? {
         log::info!("--join is ignored: the member restarts in the cluster that its data directory belongs to",
             "join" => &config.join, "data-dir" => &config.data_dir);
         return Ok(None);
@@ -366,5 +368,16 @@ mod tests {
             initial_cluster(&config("http://a:3", "d:1"), &members),
             "m1=http://a:1,m1=http://a:2,2=http://b:1,1f=http://c:1,m4=http://d:1,5=http://e:1,6=http://f:1"
         );
+    }
+
+    #[tokio::test]
+    async fn a_member_whose_wal_cannot_be_listed_is_not_added_again() {
+        let wal_dir = tempfile::NamedTempFile::new().unwrap();
+        let wal_dir = wal_dir.path().display().to_string();
+        let config = Config { wal_dir, ..config("http://127.0.0.1:1", "localhost:12380") };
+        let dialer = peer::net::Dialer::new(REQUEST_TIMEOUT, None);
+        let peers = peer::Client::new(dialer, crate::node::peers::peer_logger());
+
+        assert!(matches!(begin(&config, &peers).await, Err(RunError::Start(StartError::Bootstrap(_)))));
     }
 }

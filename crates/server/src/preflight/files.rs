@@ -28,11 +28,17 @@ pub(super) fn require_member(config: &Config) -> Result<(), Stop> {
 /// etcd ignores these records. It would serve a quarantined member's data, and vote although entries are lost.
 pub(super) fn check_fault_records(config: &Config, report: &mut Report) {
     let records = ["quarantine", "lost-entries"].map(|name| config.member_dir().join(name));
-    for record in records.iter().filter(|record| record.exists()) {
-        report.block(format!(
-            "{} records that this member's data cannot be trusted, which etcd would ignore. Keep retcd on it, and run `etcdctl doctor`",
-            record.display()
-        ));
+    for record in records {
+        match record.try_exists() {
+            Ok(false) => {}
+            Ok(true) => report.block(format!(
+                "{} records that this member's data cannot be trusted, which etcd would ignore. Keep retcd on it, and run `etcdctl doctor`",
+                record.display()
+            )),
+            Err(error) => {
+                report.block(format!("cannot look for {}: {}", record.display(), types::os_reason(&error)));
+            }
+        }
     }
 }
 
@@ -92,5 +98,22 @@ pub(super) fn check_writable(path: &Path, report: &mut Report) {
             existing.display(),
             types::os_reason(&error.into())
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_record_that_cannot_be_looked_up_blocks() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: dir.path().display().to_string(), ..Config::default() };
+        std::fs::create_dir(config.member_dir()).unwrap();
+        std::os::unix::fs::symlink("quarantine", config.member_dir().join("quarantine")).unwrap();
+
+        let mut report = Report::default();
+        check_fault_records(&config, &mut report);
+        assert_eq!(report.exit_status(), 1);
     }
 }
