@@ -554,7 +554,13 @@ fn check_v2_keys(disk: &dyn Disk, files: &MemberFiles, report: &mut Report) {
 fn check_snapshots(disk: &dyn Disk, files: &MemberFiles, log: Option<&Log>, report: &mut Report) {
     const PART: &str = "snapshots";
     let dir = files.snap_dir();
-    let Ok(entries) = disk.list(&dir) else { return };
+    let entries = match disk.list(&dir) {
+        Ok(entries) => entries,
+        Err(error) => {
+            let text = format!("cannot list {}: {}", dir.display(), types::os_reason(&error));
+            return report.add(PART, Severity::Fault, text);
+        }
+    };
     let mut usable = Vec::new();
     for entry in &entries {
         let path = dir.join(&entry.name);

@@ -249,3 +249,10 @@ fn a_running_member_and_a_strange_directory_are_refused() {
     drop(running);
     assert!(inspect(&SimDisk::new()).unwrap_err().ends_with("not the data directory of a member"));
 }
+
+#[test]
+fn snapshots_that_cannot_be_listed_are_a_fault() {
+    let mut report = Report::default();
+    check_snapshots(&SimDisk::new(), &MemberFiles::new("d", ""), None, &mut report);
+    assert!(texts(&report, Severity::Fault)[0].starts_with("snapshots: cannot list d/member/snap"));
+}

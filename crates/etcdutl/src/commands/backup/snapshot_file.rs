@@ -90,7 +90,8 @@ impl SnapshotFile {
 fn require_absent(path: &Path) -> Result<(), Failure> {
     match path.symlink_metadata() {
         Ok(_) => Err(Failure::error(format!("{} exists: choose another --snapshot-file", path.display()))),
-        Err(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(refused("stat", path)(error)),
     }
 }
 
@@ -104,4 +105,18 @@ fn append_checksum(path: &Path) -> io::Result<()> {
 
     file.write_all(hasher.finish().as_ref())?;
     file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_lookup_does_not_pass_for_an_absent_file() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("loop", dir.path().join("loop")).unwrap();
+
+        assert!(require_absent(&dir.path().join("db")).is_ok());
+        assert!(require_absent(&dir.path().join("loop/db")).is_err());
+    }
 }

@@ -67,8 +67,17 @@ fn member_folders(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut folders = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(refused("open", dir))? {
         let folder = entry.map_err(refused("read", dir))?.path();
-        if folder.join("member.crt").exists() {
-            folders.push(folder);
+        if folder.ends_with("lost+found") {
+            continue;
+        }
+
+        // A member that is left out would keep accepting the revoked certificate.
+        let certificate = folder.join("member.crt");
+        match certificate.try_exists() {
+            Ok(true) => folders.push(folder),
+            Ok(false) => {}
+            Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => {}
+            Err(error) => return Err(refused("open", &certificate)(error)),
         }
     }
 
@@ -96,4 +105,19 @@ fn warn_if_unused(member: &Path) -> Option<String> {
             revocation_setting(&installed)
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_cannot_be_read_is_not_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("notes"), "").unwrap();
+        assert!(member_folders(dir.path()).is_ok_and(|folders| folders.is_empty()));
+
+        std::os::unix::fs::symlink("m1", dir.path().join("m1")).unwrap();
+        assert!(member_folders(dir.path()).is_err());
+    }
 }
