@@ -19,68 +19,96 @@ pub fn settle(
     report: &mut Report,
 ) -> Result<Auth, Error> {
     let store = apply::restore::auth(&backend.view())?;
-    let is_complete = evidence.database.has_complete_auth();
-    let mut doubt = |code, text| report.add(Finding::doubt(code, text));
+    report_offline_changes(evidence, method, stored, &store, report);
+
+    if let Some(reason) = reason_to_lock(evidence, method, &store) {
+        report.add(Finding::doubt(Code::AuthLost, reason));
+        lock(&store, backend)?;
+        return Ok(Auth::Locked);
+    }
+
+    if method != Method::ReplayAll && !evidence.database.has_complete_auth() {
+        report.add(Finding::doubt(
+            Code::AuthLost,
+            "the list of users or roles is damaged, so some may be lost",
+        ));
+    }
+    Ok(if store.is_enabled() { Auth::Enabled } else { Auth::Disabled })
+}
+
+/// Returns why the new member needs authentication enabled as a precaution, or a new root user.
+fn reason_to_lock(evidence: &Evidence, method: Method, store: &AuthStore) -> Option<&'static str> {
+    let has_root =
+        store.user(auth::ROOT).is_some_and(|root| root.roles.iter().any(|role| role == auth::ROOT));
+
+    if store.is_enabled() && !has_root {
+        Some("the root user is lost or damaged, and was created again; other users and roles may be lost")
+    } else if !store.is_enabled() && method != Method::ReplayAll && may_have_been_enabled(evidence, store) {
+        Some(
+            "it is unknown whether authentication was enabled, so it is enabled in the new member; users and roles \
+             may be lost",
+        )
+    } else {
+        None
+    }
+}
+
+/// Reports the signs that `etcdutl auth` has made a change which the new database, with the users in `store`, lacks.
+fn report_offline_changes(
+    evidence: &Evidence,
+    method: Method,
+    stored: &AuthStore,
+    store: &AuthStore,
+    report: &mut Report,
+) {
     let is_same = store.is_enabled() == stored.is_enabled()
         && store.users().eq(stored.users())
         && store.roles().eq(stored.roles());
-    if method == Method::ReplayAll && is_complete && !is_same {
-        doubt(
+    if method == Method::ReplayAll && evidence.database.has_complete_auth() && !is_same {
+        report.add(Finding::doubt(
             Code::FilesDisagree,
             "the database and the WAL disagree about authentication, users or roles, and the WAL was used; if you ran \
              `etcdutl auth reset-root` or `etcdutl auth disable` on the old member, run it on the new one too",
-        );
+        ));
     }
-    if may_lack_offline_change(evidence, method, &store) {
-        doubt(
+
+    if may_lack_offline_change(evidence, method, store) {
+        report.add(Finding::doubt(
             Code::UnverifiedRequests,
             "`etcdutl auth` may have been run on this member, and the WAL does not record it: later changes to users and \
              roles may be missing, and so may the writes that depended on them",
-        );
+        ));
     }
-
-    let has_root =
-        store.user(auth::ROOT).is_some_and(|root| root.roles.iter().any(|role| role == auth::ROOT));
-    if store.is_enabled() && !has_root {
-        doubt(
-            Code::AuthLost,
-            "the root user is lost or damaged, and was created again; other users and roles may be lost",
-        );
-    } else if !store.is_enabled() && method != Method::ReplayAll && may_have_been_enabled(evidence, &store) {
-        doubt(
-            Code::AuthLost,
-            "it is unknown whether authentication was enabled, so it is enabled in the new member; users and roles \
-             may be lost",
-        );
-    } else {
-        if method != Method::ReplayAll && !is_complete {
-            doubt(Code::AuthLost, "the list of users or roles is damaged, so some may be lost");
-        }
-        return Ok(if store.is_enabled() { Auth::Enabled } else { Auth::Disabled });
-    }
-    lock(&store, backend)?;
-    Ok(Auth::Locked)
 }
 
 /// Returns whether the files suggest a change by `etcdutl auth` that `store` lacks.
 fn may_lack_offline_change(evidence: &Evidence, method: Method, store: &AuthStore) -> bool {
     let Evidence { database, survey, offline_auth_revision, .. } = evidence;
+    if offline_auth_revision.is_some_and(|recorded| recorded > store.revision()) {
+        return true;
+    }
+    if method != Method::ReplayAll {
+        return false;
+    }
+
+    // A replay knows no offline change. The database confirms its result up to this entry.
     let confirmed = if database.has_complete_auth() { database.applied() } else { 0 };
-    let is_unconfirmed = (offline_auth_revision.is_some() && confirmed == 0)
-        || (store.is_enabled() && survey.last_anonymous_auth_change > Some(confirmed));
-    *offline_auth_revision > Some(store.revision()) || (method == Method::ReplayAll && is_unconfirmed)
+    let has_unconfirmed_record = offline_auth_revision.is_some() && confirmed == 0;
+    // The replay refuses such a change, but it succeeded if authentication had been disabled offline.
+    let has_anonymous_change = survey.last_anonymous_auth_change.is_some_and(|index| index > confirmed);
+    has_unconfirmed_record || (store.is_enabled() && has_anonymous_change)
 }
 
 /// Returns whether there is reason to doubt `store`, in which authentication is disabled.
 fn may_have_been_enabled(evidence: &Evidence, store: &AuthStore) -> bool {
     let Evidence { database, log, survey, .. } = evidence;
-    let (switched, enables) = survey.auth_switches.last().copied().unwrap_or_default();
+    let last_switch = survey.auth_switches.last();
     // A root page that was found by a search may be of any age.
     let may_be_outdated =
         database.root == RootSource::Search && database.history.reattached > 0 && !log.has_segments();
     !database.is_complete(BucketId::Auth)
-        || enables
-        || survey.last_login > switched
+        || last_switch.is_some_and(|switch| switch.enables)
+        || survey.last_login > last_switch.map_or(0, |switch| switch.index)
         || survey.highest_auth_revision > store.revision().max(1)
         || may_be_outdated
 }

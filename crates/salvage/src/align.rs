@@ -9,11 +9,15 @@
 //! Between two anchors, every stored put must occur in some entry. One that does not has a damaged value.
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 
 use crate::database::{Database, RootSource};
 use crate::log::Log;
 use crate::records::{Gap, OPEN_END, Record, fingerprint, merge};
 use crate::requests::Survey;
+
+/// The number of anchors that may contradict the consistent index by coincidence.
+const MAX_COINCIDENCES: usize = 2;
 
 /// After the entry `index`, the store was at `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +29,18 @@ pub struct Anchor {
 }
 
 impl Anchor {
+    /// Returns index minus revision, which grows with each entry that creates no revision.
     fn lag(&self) -> i128 {
         i128::from(self.index) - i128::from(self.revision)
     }
 
     fn may_precede(&self, later: &Self) -> bool {
         self.revision <= later.revision && self.lag() <= later.lag()
+    }
+
+    /// Returns whether one history can contain both this anchor and `end`.
+    fn agrees_with(&self, end: &Self) -> bool {
+        if self.revision <= end.revision { self.may_precede(end) } else { end.may_precede(self) }
     }
 }
 
@@ -44,45 +54,54 @@ pub struct Alignment {
     pub contradicts_position: bool,
 }
 
+/// Finds the anchors, and turns the records of `database` that the log contradicts into gaps.
 pub fn align(database: &mut Database, log: &Log, survey: &Survey) -> Alignment {
-    let candidates = candidates(&database.history.records, survey);
+    let mut candidates = candidates(&database.history.records, survey);
     let mut anchors = longest_chain(&candidates);
+
     let mut contradicts_position = false;
-    if let (Some(revision), Some(position)) = (database.history.revision, database.position)
-        && database.root != RootSource::Search
-    {
-        let end = Anchor { index: position.index, revision, put: None };
-        let agrees = |anchor: &Anchor| match anchor.revision <= revision {
-            true => anchor.may_precede(&end),
-            false => end.may_precede(anchor),
-        };
-        let agreeing = longest_chain(&candidates.into_iter().filter(agrees).collect::<Vec<_>>());
-        // Allow for a few coincidences before distrusting the consistent index.
-        contradicts_position = agreeing.len() + 2 < anchors.len();
+    if let Some(end) = end_of_database(database) {
+        candidates.retain(|anchor| anchor.agrees_with(&end));
+        let agreeing = longest_chain(&candidates);
+        contradicts_position = agreeing.len() + MAX_COINCIDENCES < anchors.len();
         if contradicts_position {
-            database.history.gaps.push(Gap { first: revision + 1, last: OPEN_END });
+            database.history.gaps.push(Gap { first: end.revision + 1, last: OPEN_END });
         } else {
             anchors = agreeing;
-            anchors.insert(anchors.partition_point(|anchor| anchor.revision <= revision), end);
+            anchors.insert(anchors.partition_point(|anchor| anchor.revision <= end.revision), end);
         }
     }
+    assert!(anchors.is_sorted_by(Anchor::may_precede), "the anchors must form one history");
+
     let damaged_values = remove_damaged_values(database, log, survey, &anchors);
     database.history.gaps = merge(std::mem::take(&mut database.history.gaps));
     Alignment { anchors, damaged_values, contradicts_position }
 }
 
-/// Returns at most one pair per revision, in revision order.
+/// Returns the anchor of the consistent index. A root that was found by a search may be of any age, and gives none.
+fn end_of_database(database: &Database) -> Option<Anchor> {
+    if database.root == RootSource::Search {
+        return None;
+    }
+    Some(Anchor { index: database.position?.index, revision: database.history.revision?, put: None })
+}
+
+/// Returns the puts that occur once in the database and once in the log: at most one per revision, in revision order.
 fn candidates(records: &[Record], survey: &Survey) -> Vec<Anchor> {
-    let matches = || {
-        // A put with `ignore_value` stores the value of an earlier entry.
-        records.iter().filter(|record| !survey.kept_values.contains(&record.key)).filter_map(|record| {
-            let put = record.put?.fingerprint;
-            Some(Anchor { index: (*survey.puts.get(&put)?)?, revision: record.revision.main, put: Some(put) })
-        })
-    };
-    let mut counts: HashMap<_, usize> = HashMap::new();
-    matches().for_each(|anchor| *counts.entry(anchor.put).or_default() += 1);
-    let mut candidates: Vec<_> = matches().filter(|anchor| counts[&anchor.put] == 1).collect();
+    let mut candidates = Vec::new();
+    let mut counts: HashMap<Option<u64>, usize> = HashMap::new();
+    // A put with `ignore_value` stores the value of an earlier entry.
+    for record in records.iter().filter(|record| !survey.kept_values.contains(&record.key)) {
+        if let Some(put) = record.put
+            && let Some(&Some(index)) = survey.puts.get(&put.fingerprint)
+        {
+            let anchor = Anchor { index, revision: record.revision.main, put: Some(put.fingerprint) };
+            *counts.entry(anchor.put).or_default() += 1;
+            candidates.push(anchor);
+        }
+    }
+
+    candidates.retain(|anchor| counts[&anchor.put] == 1);
     candidates.dedup_by_key(|anchor| anchor.revision);
     candidates
 }
@@ -108,48 +127,103 @@ fn longest_chain(candidates: &[Anchor]) -> Vec<Anchor> {
 
 /// Replaces the records that the log contradicts with gaps, and clears the doubt about those that it confirms.
 fn remove_damaged_values(database: &mut Database, log: &Log, survey: &Survey, anchors: &[Anchor]) -> usize {
-    let holes = log.missing_after(0);
-    let start = log.starts_empty().then_some(Anchor { index: 0, revision: 1, put: None });
-    let is_in_log = |revision: i64| {
-        let next = anchors.partition_point(|anchor| anchor.revision < revision);
-        let Some(after) = anchors.get(next) else { return false };
-        if after.revision == revision && after.put.is_some() {
-            return true;
-        }
-        let Some(before) = anchors[..next].last().or(start.as_ref()) else { return false };
-        let hole = holes.get(holes.partition_point(|hole| *hole.end() <= before.index));
-        after.index <= log.last().index && hole.is_none_or(|hole| *hole.start() > after.index)
-    };
-    // One anchor alone may be a coincidence, and so may the start of a WAL that no record confirms.
-    let is_confirmed = anchors.iter().filter(|anchor| anchor.put.is_some()).count() >= 2;
-    let applied = database.position.map_or(u64::MAX, |position| position.index);
+    let coverage = Coverage::new(database, log, anchors);
+    let history = &mut database.history;
+    let count_before = history.records.len();
 
-    // If the end of the tree is lost, no anchor follows its last record. The log then shows a damaged value by a later
-    // put of the same key and length.
-    let has_intact_end = is_confirmed && log.doubtful_end.is_none() && log.last().index >= applied;
-    let last_anchor =
-        anchors.last().filter(|anchor| has_intact_end && log.missing_after(anchor.index).is_empty());
-
-    let (history, mut removed) = (&mut database.history, 0);
-    history.records.retain_mut(|record| {
-        let Some(put) = record.put else { return true };
-        if survey.puts.contains_key(&put.fingerprint) {
-            (record.may_be_damaged, record.fails_checksum) = (false, false);
-            return true;
+    history.records.retain_mut(|record| match coverage.check(record, survey) {
+        Value::Unknown => true,
+        Value::Confirmed => {
+            record.may_be_damaged = false;
+            record.fails_checksum = false;
+            true
         }
-        let similar = survey.value_lengths.get(&fingerprint(&record.key, put.value_len));
-        let differs_from_later_put = last_anchor.zip(similar).is_some_and(|(anchor, entries)| {
-            record.revision.main > anchor.revision && *entries.end() > anchor.index
-        });
-        let is_damaged = !survey.kept_values.contains(&record.key)
-            && (is_confirmed && is_in_log(record.revision.main)
-                || differs_from_later_put
-                || record.may_be_damaged && similar.is_some_and(|entries| *entries.start() <= applied));
-        if is_damaged {
+        Value::Damaged => {
             history.gaps.push(Gap { first: record.revision.main, last: record.revision.main });
-            removed += 1;
+            false
         }
-        !is_damaged
     });
-    removed
+    count_before - history.records.len()
+}
+
+/// What the log says about the value of a record.
+enum Value {
+    Confirmed,
+    Damaged,
+    Unknown,
+}
+
+/// The revisions for which the log has the entries.
+struct Coverage<'a> {
+    log: &'a Log,
+    anchors: &'a [Anchor],
+    missing_entries: Vec<RangeInclusive<u64>>,
+    /// Whether the anchors show that the log belongs to the database.
+    is_confirmed: bool,
+    /// The consistent index, or `u64::MAX` if it is unknown.
+    applied: u64,
+    /// The last anchor, if the log has every entry after it.
+    complete_after: Option<Anchor>,
+}
+
+impl<'a> Coverage<'a> {
+    fn new(database: &Database, log: &'a Log, anchors: &'a [Anchor]) -> Self {
+        // One anchor alone may be a coincidence, and so may the start of a WAL that no record confirms.
+        let is_confirmed = anchors.iter().filter(|anchor| anchor.put.is_some()).count() >= 2;
+        let applied = database.position.map_or(u64::MAX, |position| position.index);
+        let has_intact_end = is_confirmed && log.doubtful_end.is_none() && log.last().index >= applied;
+        let complete_after = match anchors.last() {
+            Some(last) if has_intact_end && log.missing_after(last.index).is_empty() => Some(*last),
+            Some(_) | None => None,
+        };
+        Self { log, anchors, missing_entries: log.missing_after(0), is_confirmed, applied, complete_after }
+    }
+
+    fn check(&self, record: &Record, survey: &Survey) -> Value {
+        let Some(put) = record.put else { return Value::Unknown };
+        if survey.puts.contains_key(&put.fingerprint) {
+            return Value::Confirmed;
+        }
+        if survey.kept_values.contains(&record.key) {
+            return Value::Unknown;
+        }
+
+        // The log has the entry that wrote this revision, but no entry has the value.
+        if self.is_confirmed && self.has_entry_of(record.revision.main) {
+            return Value::Damaged;
+        }
+
+        // Otherwise only a put of the same key and length can show the damage.
+        let Some(similar) = survey.value_lengths.get(&fingerprint(&record.key, put.value_len)) else {
+            return Value::Unknown;
+        };
+        // If the end of the tree is lost, no anchor follows its last record.
+        let are_both_after =
+            |last: Anchor| record.revision.main > last.revision && *similar.end() > last.index;
+        let explains_suspicion = record.may_be_damaged && *similar.start() <= self.applied;
+        if self.complete_after.is_some_and(are_both_after) || explains_suspicion {
+            Value::Damaged
+        } else {
+            Value::Unknown
+        }
+    }
+
+    /// Returns whether the log has all entries between the anchors around `revision`.
+    fn has_entry_of(&self, revision: i64) -> bool {
+        let (earlier, later) =
+            self.anchors.split_at(self.anchors.partition_point(|anchor| anchor.revision < revision));
+        let Some(next) = later.first() else { return false };
+        if next.revision == revision && next.put.is_some() {
+            return true;
+        }
+
+        let previous_index = match earlier.last() {
+            Some(previous) => previous.index,
+            None if self.log.starts_empty() => 0,
+            None => return false,
+        };
+        let missing = &self.missing_entries;
+        let next_missing = missing.get(missing.partition_point(|range| *range.end() <= previous_index));
+        next.index <= self.log.last().index && next_missing.is_none_or(|range| *range.start() > next.index)
+    }
 }

@@ -14,10 +14,10 @@ use bolt::format::PageId;
 use bytes::Bytes;
 use types::{LogPosition, RecordKey, Version};
 
-use crate::history::{History, PreviousTree, Trees};
+use crate::history::{History, PreviousTree, Trees, Trust};
 use crate::pages::{Pages, Tree};
 use crate::reader::Reader;
-use crate::records::MAX_REVISION;
+use crate::records::{FIRST_REVISION, Gap, MAX_REVISION, OPEN_END};
 
 /// The readable part of a small bucket.
 #[derive(Clone, Debug, Default)]
@@ -68,19 +68,21 @@ struct Root {
 
 impl Root {
     fn read(pages: &Pages<'_>, id: PageId) -> Self {
-        let (mut buckets, mut damaged_pages) = (BTreeMap::new(), BTreeSet::new());
+        let mut buckets = BTreeMap::new();
+        let mut damaged_pages = BTreeSet::new();
         pages.walk(&Tree::Page(id), |leaf| {
             for element in &leaf.elements {
-                match element.and_then(|element| Some((element.key, leaf.bucket(&element)?))) {
-                    Some((name, tree)) => {
-                        buckets.extend(
-                            BucketId::ALL.into_iter().find(|id| id.name() == name).map(|id| (id, tree)),
-                        );
-                    }
-                    None => drop(damaged_pages.insert(leaf.id)),
+                let bucket = element.and_then(|element| Some((element.key, leaf.bucket(&element)?)));
+                let Some((name, tree)) = bucket else {
+                    damaged_pages.insert(leaf.id);
+                    continue;
+                };
+                if let Some(id) = BucketId::ALL.into_iter().find(|id| id.name() == name) {
+                    buckets.insert(id, tree);
                 }
             }
         });
+
         let meta = read_table(pages, BucketId::Meta, buckets.get(&BucketId::Meta), &mut damaged_pages);
         Self { buckets, meta, damaged_pages }
     }
@@ -110,66 +112,114 @@ impl Root {
         is_readable
     }
 
-    /// Returns the revisions of the last started and the last completed compaction.
-    fn compactions(&self) -> (i64, i64) {
+    fn compactions(&self) -> Compactions {
         let revision =
             |key| self.meta.rows.get(key).and_then(|value| compaction_revision(value)).unwrap_or(0);
         let finished = revision(schema::FINISHED_COMPACT_REVISION);
-        (revision(schema::SCHEDULED_COMPACT_REVISION).max(finished), finished)
+        Compactions { started: revision(schema::SCHEDULED_COMPACT_REVISION).max(finished), finished }
     }
+
+    /// Returns the `key` bucket of this root, which belongs to the transaction before that of `newest`.
+    fn into_previous_tree(mut self, newest: &Self) -> Option<PreviousTree> {
+        let before = self.compactions();
+        let after = newest.compactions();
+        Some(PreviousTree {
+            root: self.buckets.remove(&BucketId::Key)?,
+            compacted: before.started,
+            precedes_compaction: after.started != after.finished || before != after,
+        })
+    }
+}
+
+/// The revisions of the last started and the last completed compaction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Compactions {
+    started: i64,
+    finished: i64,
+}
+
+/// The root from which the database is read.
+struct ChosenRoot {
+    root: Root,
+    source: RootSource,
+    /// Known only for [`RootSource::NewestMeta`].
+    previous: Option<PreviousTree>,
+}
+
+/// Chooses among `roots`, which are those of the valid meta pages, newest first. `is_verified` says that checksums
+/// confirm the newest one.
+fn choose_root(pages: &Pages<'_>, mut roots: Vec<Root>, is_verified: bool) -> Option<ChosenRoot> {
+    assert!(roots.len() <= 2, "a file has two meta pages");
+    let fallback = |root, source| ChosenRoot { root, source, previous: None };
+
+    let Some(usable) = roots.iter().position(|root| root.position().is_some()) else {
+        return Some(fallback(search_root(pages)?, RootSource::Search));
+    };
+    let root = roots.remove(usable);
+
+    // The newest meta page is unusable, or only one is valid and the other may have been newer.
+    if usable > 0 || roots.is_empty() {
+        return Some(fallback(root, RootSource::OtherMeta));
+    }
+
+    let older = roots.remove(0);
+    if !is_verified && older.supersedes(&root, pages) {
+        return Some(fallback(older, RootSource::OtherMeta));
+    }
+    Some(ChosenRoot { previous: older.into_previous_tree(&root), root, source: RootSource::NewestMeta })
 }
 
 impl Database {
     pub fn read(reader: Reader) -> Self {
         let pages = Pages::new(&reader);
         let mut database = Self { matches_checksum: reader.matches_checksum(), ..Self::default() };
-        let mut roots: Vec<Root> = pages.metas.iter().map(|meta| Root::read(&pages, meta.root)).collect();
-        let mut damaged: BTreeSet<_> =
-            roots.iter().take(1).flat_map(|root| root.damaged_pages.clone()).collect();
-        let mut trees = Trees { failing_checksums: pages.failing_checksums(), ..Trees::default() };
-        damaged.extend(&trees.failing_checksums);
-        let matches_checksums = pages.has_checksums() && trees.failing_checksums.is_empty();
+        let is_intact_snapshot = database.matches_checksum == Some(true);
 
-        let root = match roots.iter().position(|root| root.position().is_some()) {
-            Some(0) if roots.len() == 2 && !matches_checksums && roots[1].supersedes(&roots[0], &pages) => {
-                Some((roots.remove(1), RootSource::OtherMeta))
-            }
-            Some(0) if roots.len() == 2 => {
-                let root = roots.remove(0);
-                let (started, finished) = root.compactions();
-                let earlier = roots[0].compactions();
-                trees.previous = roots[0].buckets.remove(&BucketId::Key).map(|root| PreviousTree {
-                    root,
-                    compacted: earlier.0,
-                    precedes_compaction: started != finished || earlier != (started, finished),
-                });
-                trees.is_verified = matches_checksums || database.matches_checksum == Some(true);
-                trees.is_newest = true;
-                Some((root, RootSource::NewestMeta))
-            }
-            Some(usable) => Some((roots.remove(usable), RootSource::OtherMeta)),
-            None => search_root(&pages).map(|root| (root, RootSource::Search)),
-        };
-        if let Some((mut root, source)) = root {
-            (database.root, database.position) = (source, root.position());
-            (database.compacted, database.finished_compaction) = root.compactions();
+        let roots: Vec<Root> = pages.metas.iter().map(|meta| Root::read(&pages, meta.root)).collect();
+        let mut trees = Trees { failing_checksums: pages.failing_checksums(), ..Trees::default() };
+        let matches_page_checksums = pages.has_checksums() && trees.failing_checksums.is_empty();
+        let mut damaged = trees.failing_checksums.clone();
+        if let Some(newest) = roots.first() {
+            damaged.extend(&newest.damaged_pages);
+        }
+
+        if let Some(ChosenRoot { mut root, source, previous }) =
+            choose_root(&pages, roots, matches_page_checksums)
+        {
+            let compactions = root.compactions();
+            database.root = source;
+            database.position = root.position();
+            database.compacted = compactions.started;
+            database.finished_compaction = compactions.finished;
+
             damaged.append(&mut root.damaged_pages);
             for id in BucketId::ALL.into_iter().filter(|id| *id != BucketId::Key) {
                 database.tables.insert(id, read_table(&pages, id, root.buckets.get(&id), &mut damaged));
             }
-            (trees.current, trees.compacted) = (root.buckets.remove(&BucketId::Key), database.compacted);
+
+            trees.current = root.buckets.remove(&BucketId::Key);
+            trees.previous = previous;
+            trees.compacted = compactions.started;
+            trees.trust = match source {
+                RootSource::NewestMeta if matches_page_checksums || is_intact_snapshot => Trust::Verified,
+                RootSource::NewestMeta => Trust::Newest,
+                RootSource::OtherMeta | RootSource::Search | RootSource::Lost => Trust::MayBeOlder,
+            };
         }
+
         database.history = History::read(&pages, &trees, &mut damaged);
-        if database.matches_checksum == Some(true) {
+        if is_intact_snapshot {
             database.history.records.iter_mut().for_each(|record| record.may_be_damaged = false);
         }
-        (database.damaged_pages, database.is_partly_unread) = (damaged, pages.is_exhausted());
+
+        database.damaged_pages = damaged;
+        database.is_partly_unread = pages.is_exhausted();
         Self { reader: Some(reader), ..database }
     }
 
     /// Returns a database of which nothing is left.
     pub fn missing() -> Self {
-        let gaps = vec![crate::records::Gap { first: 2, last: crate::records::OPEN_END }];
+        let gaps = vec![Gap { first: FIRST_REVISION, last: OPEN_END }];
         Self { history: History { gaps, ..History::default() }, ..Self::default() }
     }
 
@@ -216,13 +266,13 @@ fn read_table(pages: &Pages<'_>, id: BucketId, tree: Option<&Tree>, damaged: &mu
     let mut table = Table { rows: BTreeMap::new(), is_complete: true };
     pages.walk(tree, |leaf| {
         for element in &leaf.elements {
-            match element.filter(|row| {
-                !row.is_bucket && !leaf.has_zeroed_block(row) && is_valid(id, row.key, row.value)
-            }) {
-                Some(row) => {
+            match element {
+                Some(row)
+                    if !row.is_bucket && !leaf.has_zeroed_block(row) && is_valid(id, row.key, row.value) =>
+                {
                     table.rows.insert(Bytes::copy_from_slice(row.key), Bytes::copy_from_slice(row.value));
                 }
-                None => {
+                Some(_) | None => {
                     table.is_complete = false;
                     damaged.insert(leaf.id);
                 }

@@ -2,9 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use crate::database::RootSource;
+use bytes::Bytes;
+
+use crate::database::{Database, RootSource};
 use crate::infer::{Inference, Origin, State};
-use crate::records::{Gap, OPEN_END, merge};
+use crate::records::{Gap, OPEN_END, Record, are_disjoint, merge};
 use crate::report::{Code, Finding, Report, Severity, Span};
 use crate::{Evidence, Method, requests};
 
@@ -68,65 +70,94 @@ pub fn database(evidence: &Evidence, damaged_values: usize, report: &mut Report)
     }
 }
 
-/// Reports what the log lacks after the entry `applied`, and which entries were applied although they may not have been committed.
+/// Reports what the log lacks after the entry `applied`, and the applied entries that may not have been committed.
 pub fn log(evidence: &Evidence, applied: u64, report: &mut Report) -> Result<(), crate::Error> {
-    let Evidence { database, log, survey, .. } = evidence;
+    doubtful_end(evidence, applied, report);
+    missing_entries(evidence, applied, report);
+    uncommitted_entries(evidence, report)?;
+    if !is_only_member(evidence) {
+        other_members(evidence, applied, report);
+    }
+    Ok(())
+}
+
+fn is_only_member(evidence: &Evidence) -> bool {
+    evidence.survey.members.len() == 1
+}
+
+fn doubtful_end(evidence: &Evidence, applied: u64, report: &mut Report) {
+    let Evidence { database, log, .. } = evidence;
     let last = log.last().index;
-    let end = match &log.doubtful_end {
-        _ if database.matches_checksum.is_some() && !log.has_segments() => None,
-        _ if !log.has_segments() => Some("there is no WAL"),
-        Some(reason) => Some(*reason),
-        None => (last < applied && log.commit < applied).then_some("the WAL ends before the database does"),
+    let is_snapshot_file = database.matches_checksum.is_some();
+
+    let reason = match log.doubtful_end {
+        _ if !log.has_segments() && is_snapshot_file => return,
+        _ if !log.has_segments() => "there is no WAL",
+        Some(reason) => reason,
+        None if last < applied && log.commit < applied => "the WAL ends before the database does",
+        None => return,
     };
-    if let Some(reason) = end {
-        let after = match last.max(applied) {
-            0 => "the last ones in the database".to_owned(),
-            index => format!("entry {index}"),
-        };
-        let text = format!(
-            "{reason}: any acknowledged writes after {after} are lost, including changes to users and roles"
-        );
-        report.add(Finding::doubt(Code::WalEnd, text));
-    }
+    let after = match last.max(applied) {
+        0 => "the last ones in the database".to_owned(),
+        index => format!("entry {index}"),
+    };
+    let text = format!(
+        "{reason}: any acknowledged writes after {after} are lost, including changes to users and roles"
+    );
+    report.add(Finding::doubt(Code::WalEnd, text));
+}
+
+fn missing_entries(evidence: &Evidence, applied: u64, report: &mut Report) {
+    let Evidence { database, log, .. } = evidence;
     let missing = log.missing_after(applied);
-    if !missing.is_empty() {
-        // Without a consistent index, the surviving records may well hold what these entries wrote.
-        let severity = if database.position.is_some() || database.history.records.is_empty() {
-            Severity::Loss
-        } else {
-            Severity::Doubt
-        };
-        let text = "these entries are not in the WAL, and the database is not known to have applied them; they may have changed keys, leases, users or roles";
-        report
-            .add(Finding { entries: entries(missing), ..Finding::new(severity, Code::MissingEntries, text) });
+    if missing.is_empty() {
+        return;
     }
-    let is_alone = survey.members.len() == 1;
+
+    // Without a consistent index, the surviving records may well hold what these entries wrote.
+    let may_be_in_records = database.position.is_none() && !database.history.records.is_empty();
+    let severity = if may_be_in_records { Severity::Doubt } else { Severity::Loss };
+    let text = "these entries are not in the WAL, and the database is not known to have applied them; they may have \
+                changed keys, leases, users or roles";
+    report.add(Finding { entries: entries(missing), ..Finding::new(severity, Code::MissingEntries, text) });
+}
+
+fn uncommitted_entries(evidence: &Evidence, report: &mut Report) -> Result<(), crate::Error> {
+    let Evidence { database, log, .. } = evidence;
     let committed = log.commit.max(database.applied());
     let mut uncommitted = Vec::new();
     for index in log.indexes().filter(|index| *index > committed) {
-        uncommitted.extend(requests::request(&log.entry(index)?).map(|_| index));
+        if requests::request(&log.entry(index)?).is_some() {
+            uncommitted.push(index);
+        }
     }
-    if let (Some(first), Some(last)) = (uncommitted.first(), uncommitted.last()) {
-        let (severity, reason) = match is_alone {
-            true => (Severity::Note, "as the member would have done at its next start"),
-            false => (
-                Severity::Doubt,
-                "because they may have been acknowledged, but the cluster may also have discarded them",
-            ),
-        };
-        let text = format!("entries that the WAL does not mark as committed were applied, {reason}");
-        report.add(Finding {
-            entries: entries([*first..=*last]),
-            ..Finding::new(severity, Code::UncommittedEntries, text)
-        });
-    }
+    let (Some(first), Some(last)) = (uncommitted.first(), uncommitted.last()) else { return Ok(()) };
+
+    let applied = "entries that the WAL does not mark as committed were applied";
+    let finding = if is_only_member(evidence) {
+        let text = format!("{applied}, as the member would have done at its next start");
+        Finding::note(Code::UncommittedEntries, text)
+    } else {
+        let text = format!(
+            "{applied}, because they may have been acknowledged, but the cluster may also have discarded them"
+        );
+        Finding::doubt(Code::UncommittedEntries, text)
+    };
+    report.add(Finding { entries: entries([*first..=*last]), ..finding });
+    Ok(())
+}
+
+/// Reports what other members may have written without this one's knowledge.
+fn other_members(evidence: &Evidence, applied: u64, report: &mut Report) {
+    let Evidence { log, survey, .. } = evidence;
     let replaced: Vec<_> =
         log.maybe_replaced.iter().filter(|range| *range.end() > applied).cloned().collect();
-    if !replaced.is_empty() && !is_alone {
+    if !replaced.is_empty() {
         let text = "these entries were applied, but a new leader may have replaced them in the damaged part of the WAL";
         report.add(Finding { entries: entries(replaced), ..Finding::doubt(Code::UncommittedEntries, text) });
     }
-    if !is_alone && log.has_segments() {
+
+    if log.has_segments() {
         let text = match survey.members.len() {
             0 => {
                 "it is unknown whether the cluster had other members, which may hold newer writes".to_owned()
@@ -137,7 +168,6 @@ pub fn log(evidence: &Evidence, applied: u64, report: &mut Report) -> Result<(),
         };
         report.add(Finding::doubt(Code::OtherMembers, text));
     }
-    Ok(())
 }
 
 /// Reports what cannot be verified about a result that depends on the database.
@@ -179,19 +209,24 @@ pub fn replay(evidence: &Evidence, report: &mut Report) {
     }
 }
 
-/// Returns the parts of `gaps` that are outside `covered`. Both must be merged.
+/// Returns the parts of `gaps` that are outside `covered`.
 fn subtract(gaps: &[Gap], covered: &[Gap]) -> Vec<Gap> {
+    assert!(are_disjoint(covered), "the search below needs ordered gaps");
+
     let mut rest = Vec::new();
-    for gap in gaps {
-        let mut first = Some(gap.first);
-        let overlapping = &covered[covered.partition_point(|part| part.last < gap.first)..];
-        for part in overlapping.iter().take_while(|part| part.first <= gap.last) {
-            rest.extend(
-                first.filter(|first| *first < part.first).map(|first| Gap { first, last: part.first - 1 }),
-            );
-            first = part.last.checked_add(1);
+    'gaps: for gap in gaps {
+        let mut first = gap.first;
+        let later = &covered[covered.partition_point(|part| part.last < gap.first)..];
+        for part in later.iter().take_while(|part| part.first <= gap.last) {
+            if first < part.first {
+                rest.push(Gap { first, last: part.first - 1 });
+            }
+            if part.last >= gap.last {
+                continue 'gaps;
+            }
+            first = part.last + 1;
         }
-        rest.extend(first.filter(|first| *first <= gap.last).map(|first| Gap { first, last: gap.last }));
+        rest.push(Gap { first, last: gap.last });
     }
     rest
 }
@@ -199,84 +234,107 @@ fn subtract(gaps: &[Gap], covered: &[Gap]) -> Vec<Gap> {
 /// Reports the gaps that the log could not fill, and the keys that they or a guess put in doubt.
 pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report) {
     let database = &evidence.database;
-    let intervals = inference.intervals.iter().filter(|_| evidence.log.has_segments());
-    let gaps = subtract(
-        &database.history.gaps,
-        &merge(intervals.filter_map(|interval| interval.covered()).collect()),
-    );
+    let mut covered = Vec::new();
+    if evidence.log.has_segments() {
+        covered.extend(inference.intervals.iter().filter_map(|interval| interval.covered()));
+    }
+    let gaps = subtract(&database.history.gaps, &merge(covered));
+
     let rebuilt = subtract(&database.history.gaps, &gaps);
     if !rebuilt.is_empty() || inference.rebuilt_entries > 0 {
         let text = "records that the database lacks were rebuilt from the WAL";
         report.add(Finding { revisions: revisions(&rebuilt), ..Finding::note(Code::Rebuilt, text) });
     }
-    if !gaps.is_empty() {
-        let mut text = "these revisions are lost or may be incomplete; a key that was last written in one of them may be missing or have an older value".to_owned();
-        if gaps[0].first <= database.compacted {
-            text += &format!(
-                ". Up to revision {}, a compaction had already removed the superseded records",
-                database.compacted
-            );
-        }
-        if gaps.last().is_some_and(|gap| gap.last == OPEN_END) {
-            text += ". The last revision is unknown: if clients have seen a higher revision than the new member's, \
-                     salvage again with a larger --bump-revision";
-        }
-        // Above the compacted revision, every revision had a record. The first revision of a gap may be complete.
-        let is_certain =
-            gaps.iter().any(|gap| gap.last != OPEN_END && gap.last > database.compacted.max(gap.first));
-        let is_certain = is_certain && database.root == RootSource::NewestMeta;
-        let severity = if is_certain { Severity::Loss } else { Severity::Doubt };
-        report
-            .add(Finding { revisions: revisions(&gaps), ..Finding::new(severity, Code::RevisionGaps, text) });
-    }
-    // A gap among compacted revisions cannot hide a change to a key that has survived the compaction.
-    let hiding = gaps.iter().filter(|gap| gap.last > database.finished_compaction);
-    let newest = database.last_revision();
-    let hidden_until = hiding.map(|gap| if gap.last == OPEN_END { newest } else { gap.last }).max();
-    let hidden_until = hidden_until.unwrap_or(0).max(inference.unapplied_until);
+    revision_gaps(database, &gaps, report);
 
-    let (mut stale, mut guessed) = (Vec::new(), Vec::new());
-    for (name, key) in &inference.keys {
-        let Some(State { revision, put, origin }) = key.result else { continue };
-        let (is_guess, may_be_compacted) = match origin {
-            Origin::Record(number) => (false, database.history.records[number].may_be_compacted),
-            Origin::Entry(from) => (from.is_guess && !inference.intervals[from.interval].is_verified(), true),
-        };
-        let may_be_outdated = may_be_compacted && (revision <= inference.unlogged_until || key.is_disputed());
-        if is_guess {
-            guessed.push(name.clone());
-        } else if put.is_some() && (may_be_outdated || revision <= hidden_until) {
-            stale.push(name.clone());
-        }
-    }
+    let DoubtfulKeys { stale, guessed } = DoubtfulKeys::find(database, inference, &gaps);
     if !stale.is_empty() {
         let text =
             format!("{} may have been changed or deleted by a lost write", count(stale.len(), "key", "keys"));
         report.add(Finding { keys: stale, ..Finding::doubt(Code::KeysMayBeStale, text) });
     }
+
     let unverified =
         inference.intervals.iter().filter(|interval| interval.is_used && !interval.is_verified());
-    let unverified = merge(
-        unverified
-            .map(|interval| Gap { first: interval.after + 1, last: interval.until.max(interval.after + 1) })
-            .collect(),
-    );
+    let unverified = merge(unverified.map(|interval| interval.revisions()).collect());
     if !unverified.is_empty() || !guessed.is_empty() {
-        let text = "requests in these revisions depend on lost data; they were assumed to have succeeded unless the remaining data says otherwise";
+        let text = "requests in these revisions depend on lost data; they were assumed to have succeeded unless the \
+                    remaining data says otherwise";
         let finding = Finding::doubt(Code::UnverifiedRequests, text);
         report.add(Finding { revisions: revisions(&unverified), keys: guessed, ..finding });
     }
 }
 
+/// Reports the revisions that are in neither file.
+fn revision_gaps(database: &Database, gaps: &[Gap], report: &mut Report) {
+    let (Some(first), Some(last)) = (gaps.first(), gaps.last()) else { return };
+
+    let mut text =
+        "these revisions are lost or may be incomplete; a key that was last written in one of them may be \
+                    missing or have an older value"
+            .to_owned();
+    if first.first <= database.compacted {
+        text += &format!(
+            ". Up to revision {}, a compaction had already removed the superseded records",
+            database.compacted
+        );
+    }
+    if last.last == OPEN_END {
+        text += ". The last revision is unknown: if clients have seen a higher revision than the new member's, \
+                 salvage again with a larger --bump-revision";
+    }
+
+    // Above the compacted revision, every revision had a record. The first revision of a gap may be complete.
+    let had_records = |gap: &Gap| gap.last != OPEN_END && gap.last > database.compacted.max(gap.first);
+    let is_certain = database.root == RootSource::NewestMeta && gaps.iter().any(had_records);
+    let severity = if is_certain { Severity::Loss } else { Severity::Doubt };
+    report.add(Finding { revisions: revisions(gaps), ..Finding::new(severity, Code::RevisionGaps, text) });
+}
+
+/// The keys whose last state is uncertain.
+#[derive(Default)]
+struct DoubtfulKeys {
+    /// A lost write may have followed their last known put.
+    stale: Vec<Bytes>,
+    /// Their last change rests on an unverified guess.
+    guessed: Vec<Bytes>,
+}
+
+impl DoubtfulKeys {
+    fn find(database: &Database, inference: &Inference, gaps: &[Gap]) -> Self {
+        // A gap among compacted revisions cannot hide a change to a key that has survived the compaction.
+        let hiding = gaps.iter().filter(|gap| gap.last > database.finished_compaction);
+        let end = |gap: &Gap| if gap.last == OPEN_END { database.last_revision() } else { gap.last };
+        let hidden_until = hiding.map(end).max().unwrap_or(0).max(inference.unapplied_until);
+
+        let mut doubtful = Self::default();
+        for (name, key) in &inference.keys {
+            let Some(State { revision, put, origin }) = key.result else { continue };
+            let may_be_compacted = match origin {
+                Origin::Entry(from) if from.is_guess && !inference.intervals[from.interval].is_verified() => {
+                    doubtful.guessed.push(name.clone());
+                    continue;
+                }
+                Origin::Entry(_) => true,
+                Origin::Record(number) => database.history.records[number].may_be_compacted,
+            };
+
+            // Only the log can show a deletion that was compacted together with the put.
+            let may_be_deleted =
+                may_be_compacted && (revision <= inference.unlogged_until || key.is_disputed());
+            if put.is_some() && (may_be_deleted || revision <= hidden_until) {
+                doubtful.stale.push(name.clone());
+            }
+        }
+        doubtful
+    }
+}
+
 /// Reports the keys whose last value comes from a record that may be damaged.
 pub fn values(evidence: &Evidence, inference: &Inference, report: &mut Report) {
-    let suspects = evidence
-        .database
-        .history
-        .records
-        .iter()
-        .filter(|record| record.may_be_damaged || record.fails_checksum);
-    let is_last = |record: &&crate::records::Record| {
+    let records = &evidence.database.history.records;
+    let suspects = records.iter().filter(|record| record.may_be_damaged || record.fails_checksum);
+    let is_last = |record: &&Record| {
         let last = inference.keys.get(&record.key).and_then(|key| key.result?.put);
         last.zip(record.put).is_some_and(|(last, put)| last.place == put.place)
     };
@@ -288,5 +346,21 @@ pub fn values(evidence: &Evidence, inference: &Inference, report: &mut Report) {
             count(keys.len(), "key has", "keys have")
         );
         report.add(Finding { keys, ..Finding::doubt(Code::ValuesMayBeDamaged, text) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subtraction_leaves_the_uncovered_revisions() {
+        let gaps =
+            |ranges: &[(i64, i64)]| Vec::from_iter(ranges.iter().map(|&(first, last)| Gap { first, last }));
+        let all = gaps(&[(2, 9), (20, OPEN_END)]);
+
+        assert_eq!(subtract(&all, &[]), all);
+        assert_eq!(subtract(&all, &gaps(&[(4, 5), (9, 21)])), gaps(&[(2, 3), (6, 8), (22, OPEN_END)]));
+        assert_eq!(subtract(&all, &gaps(&[(1, 2), (30, OPEN_END)])), gaps(&[(3, 9), (20, 29)]));
     }
 }

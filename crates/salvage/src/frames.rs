@@ -27,6 +27,12 @@ const MAX_CORRECTIONS: usize = 64;
 /// The end of the CRC record that starts a segment, and so the offset of the metadata record.
 const METADATA_OFFSET: usize = 16;
 
+/// The protobuf tags of a record's type, checksum and data.
+const TYPE_TAG: u8 = 0x08;
+const CRC_TAG: u8 = 0x10;
+const DATA_TAG: u8 = 0x1a;
+const SECTOR_BYTES: usize = 512;
+
 /// What a segment holds at some position.
 pub enum Found {
     /// An entry, the place of its encoded form, and the checksum of only those bytes.
@@ -62,72 +68,101 @@ impl Frame {
         let (field, rest) = segment.get(offset..)?.split_first_chunk::<FRAME_HEADER_LEN>()?;
         let len = usize::try_from(parse_length_field(i64::from_le_bytes(*field)).0).ok()?;
         let (expected, padding) = length_field(len);
-        let mut record =
-            rest.get(..len + padding).filter(|_| expected.to_le_bytes() == *field)?.get(..len)?;
-        let mut number = |tag: u8| match record.split_first() {
-            Some((found, rest)) if *found == tag => {
-                let (number, rest) = varint::decode(rest).ok()?;
-                record = rest;
-                Some(number)
-            }
-            _ => Some(0),
-        };
-        let (kind, crc, data_len) = (number(0x08)?, number(0x10)?, number(0x1a)?);
+        if expected.to_le_bytes() != *field || rest.len() < len + padding {
+            return None;
+        }
+
+        let mut record = &rest[..len];
+        let kind = RecordKind::from_number(take_field(&mut record, TYPE_TAG)?)?;
+        let crc = take_field(&mut record, CRC_TAG)?.try_into().ok()?;
+        if take_field(&mut record, DATA_TAG)? != record.len() as u64 {
+            return None;
+        }
+
         let data_end = offset + FRAME_HEADER_LEN + len;
-        (data_len == record.len() as u64).then_some(Self {
-            kind: RecordKind::from_number(kind)?,
-            crc: crc.try_into().ok()?,
-            data: data_end - record.len()..data_end,
-            end: data_end + padding,
-        })
+        Some(Self { kind, crc, data: data_end - record.len()..data_end, end: data_end + padding })
     }
+}
+
+/// Removes a tag and its varint from the front of `record`. As in protobuf, an absent field is 0.
+fn take_field(record: &mut &[u8], tag: u8) -> Option<u64> {
+    let Some(rest) = record.strip_prefix(&[tag]) else { return Some(0) };
+    let (number, rest) = varint::decode(rest).ok()?;
+    *record = rest;
+    Some(number)
+}
+
+/// A frame whose checksum matches.
+struct Verified {
+    frame: Frame,
+    /// `None` for the two records that start a segment.
+    content: Option<Found>,
 }
 
 /// Returns the frame at `offset` and its content, if it is valid after a record with the checksum `crc`. The checksum
 /// does not cover the record type, so the content must also fit the type.
-fn verify(segment: &[u8], offset: usize, crc: u32) -> Option<(Frame, Option<Found>)> {
+fn verify(segment: &[u8], offset: usize, crc: u32) -> Option<Verified> {
     let frame = Frame::parse(segment, offset)?;
     let data = &segment[frame.data.clone()];
-    let found = match frame.kind {
-        RecordKind::Crc => return (offset == 0 && data.is_empty()).then_some((frame, None)),
-        _ if data.is_empty() || crc32c::crc32c_append(crc, data) != frame.crc => return None,
-        RecordKind::Metadata => return (offset <= METADATA_OFFSET).then_some((frame, None)),
-        _ if offset == METADATA_OFFSET => return None,
-        RecordKind::Entry => Found::Entry {
+
+    let matches_checksum = || !data.is_empty() && crc32c::crc32c_append(crc, data) == frame.crc;
+    let is_valid = match frame.kind {
+        RecordKind::Crc => offset == 0 && data.is_empty(),
+        RecordKind::Metadata => offset <= METADATA_OFFSET && matches_checksum(),
+        RecordKind::Entry | RecordKind::State | RecordKind::Snapshot => {
+            offset != METADATA_OFFSET && matches_checksum()
+        }
+    };
+    if !is_valid {
+        return None;
+    }
+
+    let content = match frame.kind {
+        RecordKind::Crc | RecordKind::Metadata => None,
+        RecordKind::Entry => Some(Found::Entry {
             entry: decode_entry(data).ok()?,
             data: frame.data.clone(),
             crc: crc32c::crc32c(data),
             is_corrected: false,
-        },
-        RecordKind::State => Found::State(decode_hard_state(data).ok()?),
-        RecordKind::Snapshot => Found::Snapshot(decode_wal_snapshot(data).ok()?),
+        }),
+        RecordKind::State => Some(Found::State(decode_hard_state(data).ok()?)),
+        RecordKind::Snapshot => Some(Found::Snapshot(decode_wal_snapshot(data).ok()?)),
     };
-    Some((frame, Some(found)))
+    Some(Verified { frame, content })
 }
 
 /// Flips the one bit that makes the frame at `offset` valid, if there is one.
-fn correct(segment: &mut [u8], offset: usize, crc: u32) -> Option<(Frame, Option<Found>)> {
-    let in_data = Frame::parse(segment, offset).and_then(|frame| {
-        let data = &segment[frame.data.clone()];
-        // A zeroed sector is not a flipped bit. Short pieces of zeros at either end of the data are common, however.
-        let is_zeroed = data.len() > 1024 && is_torn(&data[512..data.len() - 512], frame.data.start as u64);
-        if data.len() > MAX_CORRECTED_BYTES || is_zeroed {
-            return None;
-        }
-        Some(
-            8 * frame.data.start
-                + bolt::flipped_bit(crc32c::crc32c_append(crc, data) ^ frame.crc, data.len())?,
-        )
-    });
+fn correct(segment: &mut [u8], offset: usize, crc: u32) -> Option<Verified> {
+    let flip = |segment: &mut [u8], bit: usize| segment[bit / 8] ^= 1 << (bit % 8);
     let in_header = 8 * offset..8 * (offset + MAX_HEADER_BYTES).min(segment.len());
-    in_header.chain(in_data).find_map(|bit| {
-        segment[bit / 8] ^= 1 << (bit % 8);
-        let verified = verify(segment, offset, crc);
-        if verified.is_none() {
-            segment[bit / 8] ^= 1 << (bit % 8);
+
+    for bit in in_header.chain(flipped_data_bit(segment, offset, crc)) {
+        flip(segment, bit);
+        if let Some(mut verified) = verify(segment, offset, crc) {
+            if let Some(Found::Entry { is_corrected, .. }) = &mut verified.content {
+                *is_corrected = true;
+            }
+            return Some(verified);
         }
-        verified
-    })
+        flip(segment, bit);
+    }
+    None
+}
+
+/// Returns the position in the segment of the data bit that explains the wrong checksum of the frame at `offset`.
+fn flipped_data_bit(segment: &[u8], offset: usize, crc: u32) -> Option<usize> {
+    let frame = Frame::parse(segment, offset)?;
+    let data = &segment[frame.data.clone()];
+
+    // A zeroed sector is not a flipped bit. Short pieces of zeros at either end of the data are common, however.
+    let is_zeroed = data.len() > 2 * SECTOR_BYTES
+        && is_torn(&data[SECTOR_BYTES..data.len() - SECTOR_BYTES], frame.data.start as u64);
+    if data.len() > MAX_CORRECTED_BYTES || is_zeroed {
+        return None;
+    }
+
+    let bit = bolt::flipped_bit(crc32c::crc32c_append(crc, data) ^ frame.crc, data.len())?;
+    Some(8 * frame.data.start + bit)
 }
 
 /// Returns the length of a segment without the zeros at its end, which are often most of its 64 MB.
@@ -141,34 +176,48 @@ fn end_of_data(segment: &[u8]) -> usize {
 /// Passes the contents of a segment to `visit`, and returns the offset at which they end. Corrections change `segment`.
 pub fn scan(segment: &mut [u8], mut visit: impl FnMut(Found)) -> usize {
     let end = end_of_data(segment);
-    let (mut offset, mut crc, mut corrections) = (0, 0, 0);
+    let mut offset = 0;
+    let mut crc = 0;
+    let mut corrections = 0;
     let mut damaged_from = None;
+
     while offset < end {
         let mut verified = verify(segment, offset, crc);
         if verified.is_none() && damaged_from.is_none() && corrections < MAX_CORRECTIONS {
             corrections += 1;
             verified = correct(segment, offset, crc);
-            if let Some((frame, found)) = &mut verified {
+            if let Some(Verified { frame, .. }) = &verified {
                 visit(Found::Corrected { offset, is_certain: frame.data.len() <= MAX_CERTAIN_BYTES });
-                if let Some(Found::Entry { is_corrected, .. }) = found {
-                    *is_corrected = true;
-                }
             }
         }
-        match verified {
-            Some((frame, found)) => {
-                let damage = damaged_from.take().map(|start| Found::Damage(start..offset));
-                damage.into_iter().chain(found).for_each(&mut visit);
-                (offset, crc) = (frame.end, frame.crc);
+
+        let frame = match verified {
+            Some(Verified { frame, content }) => {
+                if let Some(start) = damaged_from.take() {
+                    visit(Found::Damage(start..offset));
+                }
+                if let Some(content) = content {
+                    visit(content);
+                }
+                Some(frame)
             }
             None => {
                 damaged_from.get_or_insert(offset);
-                let frame = Frame::parse(segment, offset);
-                (offset, crc) =
-                    frame.map_or((offset + FRAME_HEADER_LEN, crc), |frame| (frame.end, frame.crc));
+                // A frame that is merely well-formed still provides the checksum for the next one.
+                Frame::parse(segment, offset)
             }
+        };
+
+        match frame {
+            Some(frame) => {
+                assert!(frame.end > offset, "the scan must advance");
+                offset = frame.end;
+                crc = frame.crc;
+            }
+            None => offset += FRAME_HEADER_LEN,
         }
     }
+
     if let Some(start) = damaged_from {
         visit(Found::Damage(start..end));
     }

@@ -105,27 +105,39 @@ impl KeyTree {
 
     /// Marks the differences from the previous transaction's tree that neither a write nor a compaction explains.
     pub fn compare(&mut self, previous: &Self, compacted: i64) {
+        assert!(!previous.is_faulty, "a faulty tree is no reference");
+
         for record in self.records.iter_mut().take_while(|record| record.revision <= previous.last()) {
             match previous.get(record.revision) {
-                Some(earlier) => {
-                    record.may_be_damaged |= !earlier.may_be_damaged && !earlier.has_same_content(record)
+                // Records never change, so one of the two copies is damaged.
+                Some(earlier) if !earlier.may_be_damaged && !earlier.has_same_content(record) => {
+                    record.may_be_damaged = true;
                 }
+                // A compaction had already removed the record, so its page is outdated.
                 None if record.revision.main <= compacted => {
                     record.may_be_compacted = true;
                     self.is_faulty = true;
                 }
-                None => {}
+                Some(_) | None => {}
             }
         }
 
+        if self.has_lost_newest_record(previous, compacted) {
+            self.is_faulty = true;
+        }
+    }
+
+    /// Returns whether a key's newest record in `previous` is gone, although no compaction may remove it.
+    fn has_lost_newest_record(&self, previous: &Self, compacted: i64) -> bool {
         // One transaction can delete a key and compact the deletion, which leaves no trace of the key.
         let may_hide_deletions = compacted > previous.last().main;
         let newest = newest_by_key(&self.records);
-        self.is_faulty |=
-            newest_by_key(&previous.records).into_iter().any(|(key, earlier)| match newest.get(key) {
-                Some(record) => record.revision < earlier.revision,
-                None => earlier.revision.main > compacted || earlier.put.is_some() && !may_hide_deletions,
-            });
+
+        newest_by_key(&previous.records).into_iter().any(|(key, earlier)| match newest.get(key) {
+            Some(record) => record.revision < earlier.revision,
+            None if earlier.revision.main > compacted => true,
+            None => earlier.put.is_some() && !may_hide_deletions,
+        })
     }
 }
 

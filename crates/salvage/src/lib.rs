@@ -136,6 +136,7 @@ pub fn salvage(source: Source, disk: &Arc<dyn Disk>, path: &Path, member: Member
     let alignment = align::align(&mut database, &log, &survey);
     let evidence = Evidence { database, log, survey, anchors: alignment.anchors, offline_auth_revision };
     let Evidence { database, survey, .. } = &evidence;
+
     findings::database(&evidence, alignment.damaged_values, &mut report);
     if alignment.contradicts_position {
         let text = "the consistent index in the database contradicts the WAL, so leases, users and roles may be outdated";
@@ -156,10 +157,18 @@ pub fn salvage(source: Source, disk: &Arc<dyn Disk>, path: &Path, member: Member
         _ => store.current_revision(),
     };
     output::raise_revision(&backend, report.revision)?;
+
     let has_all_leases = method == Method::ReplayAll || database.is_complete(BucketId::Lease);
     leases::replace_lost(&backend, restored.attachments, has_all_leases, &mut report)?;
     report.auth = access::settle(&evidence, method, &stored_auth, &backend, &mut report)?;
     finish(&backend, database, method, member, &mut report)?;
+
+    let is_verifiable = match method {
+        Method::ReplayAll => true,
+        Method::Continue => database.matches_checksum == Some(true),
+        Method::Infer => false,
+    };
+    assert!(is_verifiable || report.severity() > Severity::Note, "an unverified result must be reported");
     Ok(report)
 }
 
@@ -168,7 +177,10 @@ fn write_keys(output: &Output<'_>, auth: &auth::AuthStore, report: &mut Report) 
     let evidence = output.evidence;
     let Evidence { database, log, .. } = evidence;
     let applied = database.applied();
-    if log.starts_empty() && log.missing_after(0).is_empty() && log.last().index >= applied {
+
+    let is_log_complete =
+        log.starts_empty() && log.missing_after(0).is_empty() && log.last().index >= applied;
+    if is_log_complete {
         if replay_all(output)? {
             findings::replay(evidence, report);
             findings::log(evidence, 0, report)?;
@@ -178,16 +190,12 @@ fn write_keys(output: &Output<'_>, auth: &auth::AuthStore, report: &mut Report) 
                     end, or the files may belong to different clusters";
         report.add(Finding::doubt(Code::FilesDisagree, text));
     }
+
     findings::log(evidence, applied, report)?;
     let inference = infer::infer(evidence, auth)?;
-    let is_sound = database.root == RootSource::NewestMeta
-        && database.history.gaps.is_empty()
-        && database.history.reattached == 0
-        && !database.history.records.iter().any(|record| record.may_be_compacted)
-        && database.has_complete_auth()
-        && database.is_complete(BucketId::Lease)
-        && inference.rebuilt_entries == 0;
-    let method = if is_sound && log.missing_after(applied).is_empty() && continue_database(output)? {
+    let may_continue =
+        looks_sound(database) && inference.rebuilt_entries == 0 && log.missing_after(applied).is_empty();
+    let method = if may_continue && continue_database(output)? {
         Method::Continue
     } else {
         write_settings(output)?;
@@ -196,9 +204,20 @@ fn write_keys(output: &Output<'_>, auth: &auth::AuthStore, report: &mut Report) 
         findings::inference(evidence, &inference, report);
         Method::Infer
     };
+
     findings::values(evidence, &inference, report);
     findings::unverified(evidence, method, report);
     Ok(method)
+}
+
+/// Returns whether the keys, leases, users and roles in the database show no damage.
+fn looks_sound(database: &Database) -> bool {
+    database.root == RootSource::NewestMeta
+        && database.history.gaps.is_empty()
+        && database.history.reattached == 0
+        && !database.history.records.iter().any(|record| record.may_be_compacted)
+        && database.has_complete_auth()
+        && database.is_complete(BucketId::Lease)
 }
 
 /// Starts a new file with the users, roles and cluster version after the last entry, and returns the users and roles.
@@ -225,20 +244,33 @@ fn continue_database(output: &Output<'_>) -> Result<bool, Error> {
 
 /// Applies the whole log to an empty database. Returns whether the result agrees with the surviving records.
 fn replay_all(output: &Output<'_>) -> Result<bool, Error> {
-    let Evidence { database, log, survey, anchors, .. } = output.evidence;
+    let Evidence { database, log, anchors, .. } = output.evidence;
     output.discard()?;
-    let (mut anchors, mut reached) = (anchors.iter().peekable(), 1);
-    let agrees = output.replay(log.indexes(), |index, revision| {
+
+    let mut anchors = anchors.iter().peekable();
+    let mut reached = 1;
+    let matches_anchors = output.replay(log.indexes(), |index, revision| {
         reached = revision;
-        let mut passed = std::iter::from_fn(|| anchors.next_if(|anchor| anchor.index <= index));
-        // The last pages of the database may be older than its consistent index.
-        passed.all(|anchor| anchor.revision == revision || anchor.put.is_none() && anchor.revision < revision)
+        while let Some(anchor) = anchors.next_if(|anchor| anchor.index <= index) {
+            // The last pages of the database may be older than its consistent index.
+            let may_be_outdated = anchor.put.is_none() && anchor.revision < revision;
+            if anchor.revision != revision && !may_be_outdated {
+                return false;
+            }
+        }
+        true
     })?;
-    // A few puts that no entry holds are damaged. If most are unknown, the database belongs to another cluster.
-    let puts = database.history.records.iter().filter(|record| !survey.kept_values.contains(&record.key));
-    let puts = puts.filter_map(|record| record.put);
+    Ok(matches_anchors && database.last_revision() <= reached && has_most_puts_in_log(output.evidence))
+}
+
+/// A few stored puts that no entry holds are damaged. If most are unknown, the database belongs to another cluster.
+fn has_most_puts_in_log(evidence: &Evidence) -> bool {
+    let Evidence { database, survey, .. } = evidence;
+    let records = database.history.records.iter().filter(|record| !survey.kept_values.contains(&record.key));
+    let puts = records.filter_map(|record| record.put);
+
     let unknown = puts.clone().filter(|put| !survey.puts.contains_key(&put.fingerprint)).count();
-    Ok(agrees && database.last_revision() <= reached && 2 * unknown <= puts.count() + 1)
+    unknown <= puts.count().div_ceil(2)
 }
 
 /// Removes the alarms of the old members, and writes the new member's configuration, which etcd requires in a database
@@ -251,7 +283,8 @@ fn finish(
     report: &mut Report,
 ) -> Result<(), Error> {
     let alarms = backend.view().scan(BucketId::Alarm)?;
-    if !alarms.is_empty() || method == Method::Infer && damaged.rows(BucketId::Alarm).next().is_some() {
+    let has_uncopied_alarms = method == Method::Infer && damaged.rows(BucketId::Alarm).next().is_some();
+    if !alarms.is_empty() || has_uncopied_alarms {
         report.add(Finding::note(Code::AlarmsCleared, "alarms of the old members were not carried over"));
     }
     let mut changes: Vec<_> =

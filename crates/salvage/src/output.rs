@@ -47,10 +47,10 @@ impl Output<'_> {
     /// Removes the result of an earlier attempt.
     pub fn discard(&self) -> Result<(), Error> {
         let failed = |source| Error::Io { action: "remove", path: self.path.to_owned(), source };
-        match self.disk.exists(self.path).map_err(failed)? {
-            true => self.disk.remove_file(self.path).map_err(failed),
-            false => Ok(()),
+        if self.disk.exists(self.path).map_err(failed)? {
+            self.disk.remove_file(self.path).map_err(failed)?;
         }
+        Ok(())
     }
 
     /// Replaces these buckets with what is readable of them in the damaged database.
@@ -80,13 +80,8 @@ impl Output<'_> {
         indexes: impl Iterator<Item = u64>,
         mut accept: impl FnMut(u64, i64) -> bool,
     ) -> Result<bool, Error> {
-        let Evidence { database, log, survey, .. } = self.evidence;
-        let compat = match survey.cluster_version.or(database.cluster_version()) {
-            Some(version) if version < Version::new(3, 6, 0) => CompatVersion::V3_5,
-            Some(version) if version < Version::new(3, 7, 0) => CompatVersion::V3_6,
-            _ => CompatVersion::V3_7,
-        };
-        let rules = Rules { compat, persist_checkpoints: false, minimum_ttl_seconds: MINIMUM_TTL_SECONDS };
+        let log = &self.evidence.log;
+        let rules = self.replay_rules();
         let open = || Replay::open(self.disk.clone(), self.path, rules, Target::Newest);
         let mut replay = open()?;
         let mut pending_bytes = 0;
@@ -115,6 +110,17 @@ impl Output<'_> {
         Ok(true)
     }
 
+    /// Returns the rules of the etcd release that the cluster ran.
+    fn replay_rules(&self) -> Rules {
+        let Evidence { database, survey, .. } = self.evidence;
+        let compat = match survey.cluster_version.or(database.cluster_version()) {
+            Some(version) if version < Version::new(3, 6, 0) => CompatVersion::V3_5,
+            Some(version) if version < Version::new(3, 7, 0) => CompatVersion::V3_6,
+            _ => CompatVersion::V3_7,
+        };
+        Rules { compat, persist_checkpoints: false, minimum_ttl_seconds: MINIMUM_TTL_SECONDS }
+    }
+
     /// Writes the keys that exist in `inference`.
     pub fn write_inferred(&self, inference: &Inference) -> Result<(), Error> {
         let live = inference.keys.iter().filter_map(|(name, key)| match key.result? {
@@ -132,15 +138,22 @@ impl Output<'_> {
         let live =
             last.into_iter().filter_map(|(name, record)| Some((record.revision.main, name, record.put?)));
         self.write_keys(live.collect(), database.history.revision.unwrap_or(1))?;
-        let marks = [schema::set_scheduled_compact_revision, schema::set_finished_compact_revision];
-        let marks = marks.map(|mark| mark(database.compacted)).into_iter().filter(|_| database.compacted > 0);
-        commit(&self.open()?, marks.collect())
+
+        let mut marks = Vec::new();
+        if database.compacted > 0 {
+            marks.push(schema::set_scheduled_compact_revision(database.compacted));
+            marks.push(schema::set_finished_compact_revision(database.compacted));
+        }
+        commit(&self.open()?, marks)
     }
 
+    /// Writes each key under the revision that precedes it in `keys`, and raises the store to `revision`.
     fn write_keys(&self, mut keys: Vec<(i64, &Bytes, Put)>, revision: i64) -> Result<(), Error> {
         keys.sort_by_key(|(revision, ..)| *revision);
         let backend = self.open()?;
-        let (mut last, mut pending_bytes) = (Revision::default(), 0);
+        let mut last = Revision::default();
+        let mut pending_bytes = 0;
+
         for (main, key, put) in keys {
             last = Revision::new(main, if main == last.main { last.sub + 1 } else { 0 });
             let value = self.value(key, &put)?;
@@ -162,19 +175,26 @@ impl Output<'_> {
     /// Reads a value again from where it was found.
     fn value(&self, key: &[u8], put: &Put) -> Result<Bytes, Error> {
         let value = match put.place {
-            Place::Record { offset, len } => self.evidence.database.reader.as_ref().and_then(|reader| {
+            Place::Record { offset, len } => {
+                let reader =
+                    self.evidence.database.reader.as_ref().expect("a record comes from a database file");
                 let record = Bytes::from(reader.read(offset, len.into()));
-                Some(record.slice_ref(mvcc::record::parse(&record).ok()?.value))
-            }),
-            Place::Entry(index) => requests::request(&self.evidence.log.entry(index)?).and_then(|request| {
+                record.slice_ref(mvcc::record::parse(&record).map_err(|_| Error::Unstable)?.value)
+            }
+            Place::Entry(index) => {
+                let request = requests::request(&self.evidence.log.entry(index)?).ok_or(Error::Unstable)?;
                 let operations = requests::operations(&request);
                 let mut puts = requests::puts(&operations).into_iter();
                 let found = puts
                     .find(|found| found.key == key && requests::put_fingerprint(found) == put.fingerprint);
-                Some(found?.value.clone())
-            }),
+                found.ok_or(Error::Unstable)?.value.clone()
+            }
         };
-        value.filter(|value| fingerprint(key, &value[..]) == put.fingerprint).ok_or(Error::Unstable)
+
+        if fingerprint(key, &value[..]) != put.fingerprint {
+            return Err(Error::Unstable);
+        }
+        Ok(value)
     }
 
     /// Writes the leases that exist after the last entry.
@@ -182,13 +202,17 @@ impl Output<'_> {
         let Evidence { database, survey, .. } = self.evidence;
         let mut leases: BTreeMap<_, _> = stored_leases(database).map(|lease| (lease.id.0, lease)).collect();
         let known_until = if database.is_complete(BucketId::Lease) { database.applied() } else { 0 };
-        for (_, id, ttl) in survey.leases.iter().filter(|(index, id, _)| *index > known_until && *id != 0) {
-            match *ttl {
-                Some(ttl @ ..=lease::MAX_TTL_SECONDS) => {
-                    leases.entry(*id).or_insert(new_lease(*id, ttl.max(MINIMUM_TTL_SECONDS.into())));
+
+        for change in survey.leases.iter().filter(|change| change.index > known_until && change.id != 0) {
+            match change.granted_ttl {
+                // The member refused this grant.
+                Some(ttl) if ttl > lease::MAX_TTL_SECONDS => {}
+                Some(ttl) => {
+                    leases
+                        .entry(change.id)
+                        .or_insert(new_lease(change.id, ttl.max(MINIMUM_TTL_SECONDS.into())));
                 }
-                Some(_) => {}
-                None => drop(leases.remove(id)),
+                None => drop(leases.remove(&change.id)),
             }
         }
         commit(&self.open()?, leases.values().map(lease_change).collect())

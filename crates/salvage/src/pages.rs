@@ -47,6 +47,11 @@ pub struct Leaf<'a> {
 }
 
 impl Leaf<'_> {
+    /// Stands for a page that cannot be read.
+    fn lost(id: PageId) -> Self {
+        Self { id, elements: vec![None], is_under_damaged_branch: false, offset: 0, bytes: &[] }
+    }
+
     /// Returns the position of an element's value in the file.
     pub fn value_offset(&self, element: &LeafElement<'_>) -> u64 {
         self.offset + (element.position + element.key.len()) as u64
@@ -63,7 +68,11 @@ impl Leaf<'_> {
 
     /// Returns the tree of the bucket that an element holds.
     pub fn bucket(&self, element: &LeafElement<'_>) -> Option<Tree> {
-        let header = BucketHeader::parse(element.value, self.id).ok().filter(|_| element.is_bucket)?;
+        if !element.is_bucket {
+            return None;
+        }
+
+        let header = BucketHeader::parse(element.value, self.id).ok()?;
         Some(match header.root {
             0 => Tree::Inline {
                 holder: self.id,
@@ -92,6 +101,13 @@ impl Bounds {
     fn contains(&self, key: &[u8]) -> bool {
         *key >= *self.low && self.high.as_ref().is_none_or(|high| *key < **high)
     }
+}
+
+/// The next step of a walk through a tree.
+enum Step {
+    Read(PageId, Bounds),
+    /// The branch page with this ID has a damaged element at this position.
+    Lost(PageId),
 }
 
 /// A database file, seen as an array of pages.
@@ -144,10 +160,7 @@ impl<'a> Pages<'a> {
                 failing.insert(link.id);
                 continue;
             };
-            waiting.extend((0..page.count()).filter_map(|index| match page.is_leaf() {
-                true => page.leaf(index).ok()?.is_bucket.then(|| page.bucket_link(index).ok())?,
-                false => page.link(index).ok(),
-            }));
+            waiting.extend((0..page.count()).filter_map(|index| child_link(page, index)));
         }
         failing
     }
@@ -169,7 +182,11 @@ impl<'a> Pages<'a> {
     }
 
     fn read(&self, id: PageId) -> Option<Bytes> {
-        let header = header(self.reader, self.size, id).filter(|_| !self.is_exhausted())?;
+        if self.is_exhausted() {
+            return None;
+        }
+
+        let header = header(self.reader, self.size, id)?;
         let len = ((u64::from(header.overflow) + 1) * self.size).min(MAX_SPAN_BYTES);
         let bytes = self.reader.read(id * self.size, len);
         self.budget_bytes.set(self.budget_bytes.get().saturating_sub(bytes.len() as u64));
@@ -189,36 +206,52 @@ impl<'a> Pages<'a> {
     /// Passes the leaves of a tree to `visit` in key order. A page that cannot be read is passed as a leaf with one
     /// damaged element.
     pub fn walk(&self, tree: &Tree, mut visit: impl FnMut(&Leaf<'_>)) {
-        let lost =
-            |id| Leaf { id, elements: vec![None], is_under_damaged_branch: false, offset: 0, bytes: &[] };
-        let root = match tree {
-            Tree::Page(root) => *root,
-            Tree::Inline { holder, offset, bytes } => {
-                return match parse_page(bytes, 0) {
-                    Ok(page) if page.is_leaf() => {
-                        visit(&leaf(page, bytes, *holder, *offset, &Bounds::default()));
-                    }
-                    _ => visit(&lost(*holder)),
-                };
-            }
-        };
+        match tree {
+            Tree::Page(root) => self.walk_from(*root, visit),
+            Tree::Inline { holder, offset, bytes } => match parse_page(bytes, 0) {
+                Ok(page) if page.is_leaf() => visit(&leaf(page, bytes, *holder, *offset, &Bounds::default())),
+                _ => visit(&Leaf::lost(*holder)),
+            },
+        }
+    }
+
+    fn walk_from(&self, root: PageId, mut visit: impl FnMut(&Leaf<'_>)) {
         let mut seen = HashSet::new();
-        // A page without bounds is a branch with a damaged element at this position.
-        let mut waiting = vec![(root, Some(Bounds::default()))];
-        while let Some((id, bounds)) = waiting.pop() {
-            let bytes = bounds.as_ref().filter(|_| seen.insert(id)).and_then(|_| self.read(id));
-            let page = bytes.as_ref().and_then(|bytes| Some((parse_page(bytes, id).ok()?, bytes)));
-            match (page, bounds) {
-                (Some((page, _)), _) if page.count() == 0 && (id != root || !page.is_leaf()) => {
-                    visit(&lost(id))
+        let mut waiting = vec![Step::Read(root, Bounds::default())];
+        while let Some(step) = waiting.pop() {
+            let (id, bounds) = match step {
+                Step::Read(id, bounds) if seen.insert(id) => (id, bounds),
+                // A second link to a page is damage, and could form a cycle.
+                Step::Read(id, _) | Step::Lost(id) => {
+                    visit(&Leaf::lost(id));
+                    continue;
                 }
-                (Some((page, bytes)), Some(bounds)) if page.is_leaf() => {
-                    visit(&leaf(page, bytes, id, id * self.size, &bounds));
+            };
+            let Some(bytes) = self.read(id) else {
+                visit(&Leaf::lost(id));
+                continue;
+            };
+
+            match parse_page(&bytes, id) {
+                // Only the single leaf of an empty tree has no elements.
+                Ok(page) if page.is_leaf() && (page.count() > 0 || id == root) => {
+                    visit(&leaf(page, &bytes, id, id * self.size, &bounds));
                 }
-                (Some((page, _)), Some(bounds)) => waiting.extend(children(page, &bounds).into_iter().rev()),
-                _ => visit(&lost(id)),
+                Ok(page) if page.count() > 0 => waiting.extend(children_in_reverse(page, &bounds)),
+                Ok(_) | Err(_) => visit(&Leaf::lost(id)),
             }
         }
+    }
+}
+
+/// Returns the link in an element of a branch, or to the root of a bucket in a leaf.
+fn child_link(page: Page<'_>, index: usize) -> Option<Link> {
+    if !page.is_leaf() {
+        page.link(index).ok()
+    } else if page.leaf(index).ok()?.is_bucket {
+        page.bucket_link(index).ok()
+    } else {
+        None
     }
 }
 
@@ -237,6 +270,7 @@ fn detect_page_size(reader: &Reader) -> u64 {
     const SAMPLES: u64 = 2048;
     let matches = |size: &u64| {
         let count = reader.len / size;
+        // An odd step is never zero.
         let sample = (2..count).step_by((count / SAMPLES) as usize | 1);
         sample.filter(|id| header(reader, *size, *id).is_some()).count()
     };
@@ -244,7 +278,17 @@ fn detect_page_size(reader: &Reader) -> u64 {
 }
 
 /// The key of an element, and the bytes of the page that its key and value occupy.
-type Extent<'a> = (&'a [u8], std::ops::Range<usize>);
+struct Extent<'a> {
+    key: &'a [u8],
+    bytes: std::ops::Range<usize>,
+}
+
+impl Extent<'_> {
+    /// Returns whether both the key and the bytes come before those of `later`.
+    fn precedes(&self, later: &Self) -> bool {
+        self.key < later.key && self.bytes.end <= later.bytes.start
+    }
+}
 
 /// Returns the indexes of the elements that are in order, within the bounds and clear of each other. `None` stands for
 /// the others.
@@ -254,24 +298,24 @@ fn valid_elements<'a>(
     extent: impl Fn(usize) -> Option<Extent<'a>>,
 ) -> Vec<Option<usize>> {
     let data_start = PAGE_HEADER_BYTES + ELEMENT_BYTES * page.count();
-    let (mut valid, mut previous, mut end) = (Vec::new(), &[][..], data_start);
+    let mut previous = Extent { key: &[], bytes: 0..data_start };
+    let mut valid = Vec::new();
+
     for index in 0..page.count() {
-        let fits = |(key, bytes): &Extent<'_>| bytes.start >= end && *key > previous && bounds.contains(key);
+        let fits = |element: &Extent<'a>| previous.precedes(element) && bounds.contains(element.key);
         // One element whose key or length has grown must not displace all that follow it.
-        let next = extent(index + 1).filter(|next| fits(next) && next.0.iter().any(|byte| *byte != 0));
-        let precedes = |(key, bytes): &Extent<'_>| {
-            next.as_ref().is_none_or(|(next_key, next_bytes)| key < next_key && bytes.end <= next_bytes.start)
-        };
-        match extent(index).filter(|own| fits(own) && precedes(own)) {
-            Some((key, bytes)) => {
-                (previous, end) = (key, bytes.end);
+        let next = extent(index + 1).filter(|next| fits(next) && next.key.iter().any(|byte| *byte != 0));
+        match extent(index) {
+            Some(own) if fits(&own) && next.is_none_or(|next| own.precedes(&next)) => {
+                previous = own;
                 valid.push(Some(index));
             }
-            None => valid.push(None),
+            Some(_) | None => valid.push(None),
         }
     }
+
     // Keys directly follow the elements. If they start later, the count in the header has lost a bit.
-    if extent(0).is_some_and(|(_, bytes)| bytes.start > data_start) {
+    if extent(0).is_some_and(|first| first.bytes.start > data_start) {
         valid.push(None);
     }
     valid
@@ -280,10 +324,12 @@ fn valid_elements<'a>(
 fn leaf<'a>(page: Page<'a>, bytes: &'a [u8], id: PageId, offset: u64, bounds: &Bounds) -> Leaf<'a> {
     let extent = |index| {
         let LeafElement { key, value, position, .. } = page.leaf(index).ok()?;
-        Some((key, position..position + key.len() + value.len()))
+        Some(Extent { key, bytes: position..position + key.len() + value.len() })
     };
     let valid = valid_elements(page, bounds, extent);
     let mut elements: Vec<_> = valid.into_iter().map(|index| page.leaf(index?).ok()).collect();
+
+    // An element behind a count of zero shows that the count is damaged.
     let mut first_element = bytes.iter().skip(PAGE_HEADER_BYTES).take(ELEMENT_BYTES);
     if page.count() == 0 && first_element.any(|byte| *byte != 0) {
         elements.push(None);
@@ -291,28 +337,26 @@ fn leaf<'a>(page: Page<'a>, bytes: &'a [u8], id: PageId, offset: u64, bounds: &B
     Leaf { id, elements, is_under_damaged_branch: bounds.is_under_damaged_branch, offset, bytes }
 }
 
-fn children(page: Page<'_>, bounds: &Bounds) -> Vec<(PageId, Option<Bounds>)> {
+/// Returns the steps for the elements of a branch, last one first.
+fn children_in_reverse(page: Page<'_>, bounds: &Bounds) -> Vec<Step> {
     let extent = |index| {
         let element = page.branch(index).ok()?;
-        Some((element.key, element.position..element.position + element.key.len()))
+        Some(Extent { key: element.key, bytes: element.position..element.position + element.key.len() })
     };
     let valid = valid_elements(page, bounds, extent);
     let is_under_damaged_branch = bounds.is_under_damaged_branch || valid.contains(&None);
 
+    // The keys of a child end where those of the next valid one begin.
     let mut high = bounds.high.clone();
-    let mut children = Vec::new();
+    let mut steps = Vec::new();
     for index in valid.into_iter().rev() {
-        children.push(match index.and_then(|index| page.branch(index).ok()) {
-            Some(element) => {
-                let low = Bytes::copy_from_slice(element.key);
-                (
-                    element.child,
-                    Some(Bounds { high: high.replace(low.clone()), low, is_under_damaged_branch }),
-                )
-            }
-            None => (page.id(), None),
-        });
+        let Some(element) = index.and_then(|index| page.branch(index).ok()) else {
+            steps.push(Step::Lost(page.id()));
+            continue;
+        };
+        let low = Bytes::copy_from_slice(element.key);
+        steps.push(Step::Read(element.child, Bounds { low: low.clone(), high, is_under_damaged_branch }));
+        high = Some(low);
     }
-    children.reverse();
-    children
+    steps
 }

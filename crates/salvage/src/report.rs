@@ -98,8 +98,15 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding without lists.
     pub fn new(severity: Severity, code: Code, text: impl Into<String>) -> Self {
-        let (revisions, entries, keys, leases) = Default::default();
-        Self { severity, code, text: text.into(), revisions, entries, keys, leases }
+        Self {
+            severity,
+            code,
+            text: text.into(),
+            revisions: Vec::new(),
+            entries: Vec::new(),
+            keys: Vec::new(),
+            leases: Vec::new(),
+        }
     }
 
     pub(crate) fn note(code: Code, text: impl Into<String>) -> Self {

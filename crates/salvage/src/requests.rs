@@ -8,8 +8,10 @@ use backend::BucketId;
 use bytes::Bytes;
 use membership::{ConfChange, EntryError};
 use prost::Message as _;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp};
+use proto::etcdserverpb::{Compare, InternalRaftRequest, PutRequest, RequestOp};
 use proto::raftpb;
 use types::{Entry, EntryKind, MemberId, Version};
 
@@ -18,17 +20,30 @@ use crate::database::Database;
 use crate::log::Log;
 use crate::records::fingerprint;
 
+/// A client can send any revision. No cluster reaches this one, so it and higher ones are ignored.
+const IMPLAUSIBLE_REVISION: i64 = 1 << 48;
+
 /// Returns the request of an entry, or `None` if it has none that concerns v3 data.
 pub fn request(entry: &Entry) -> Option<InternalRaftRequest> {
-    membership::decode_entry(entry.data.clone()).ok().flatten().filter(|_| entry.kind == EntryKind::Normal)
+    if entry.kind != EntryKind::Normal {
+        return None;
+    }
+    // `Survey::new` has already treated an undecodable entry as missing.
+    membership::decode_entry(entry.data.clone()).ok().flatten()
 }
 
 /// Returns the operations of a put, delete or transaction, as a transaction would hold them.
 pub fn operations(request: &InternalRaftRequest) -> Vec<RequestOp> {
-    let put = request.put.clone().map(Op::RequestPut);
-    let delete = || request.delete_range.clone().map(Op::RequestDeleteRange);
-    let op = put.or_else(|| request.txn.clone().map(Op::RequestTxn)).or_else(delete);
-    op.into_iter().map(|op| RequestOp { request: Some(op) }).collect()
+    let operation = if let Some(put) = &request.put {
+        Op::RequestPut(put.clone())
+    } else if let Some(txn) = &request.txn {
+        Op::RequestTxn(txn.clone())
+    } else if let Some(delete) = &request.delete_range {
+        Op::RequestDeleteRange(delete.clone())
+    } else {
+        return Vec::new();
+    };
+    vec![RequestOp { request: Some(operation) }]
 }
 
 /// Returns the puts among the operations, in all branches.
@@ -59,6 +74,30 @@ pub fn may_write(operations: &[RequestOp]) -> bool {
     })
 }
 
+/// Returns the revision of a comparison of the form `mod_revision == revision`.
+pub fn expected_mod_revision(compare: &Compare) -> Option<i64> {
+    match compare.target_union {
+        Some(TargetUnion::ModRevision(revision)) if compare.result == CompareResult::Equal as i32 => {
+            Some(revision)
+        }
+        _ => None,
+    }
+}
+
+/// An entry that grants or revokes a lease.
+pub struct LeaseChange {
+    pub index: u64,
+    pub id: i64,
+    /// `None` for a revocation.
+    pub granted_ttl: Option<i64>,
+}
+
+/// An entry that enables or disables authentication.
+pub struct AuthSwitch {
+    pub index: u64,
+    pub enables: bool,
+}
+
 /// Facts about all requests in the log.
 #[derive(Default)]
 pub struct Survey {
@@ -70,13 +109,11 @@ pub struct Survey {
     pub kept_values: HashSet<Bytes>,
     /// The entries that may have created a revision.
     pub writes: Vec<u64>,
-    /// The entries that grant a lease, with its ID and TTL, or that revoke one, with its ID.
-    pub leases: Vec<(u64, i64, Option<i64>)>,
+    pub leases: Vec<LeaseChange>,
     /// The entries that change auth data or the cluster version.
     pub settings: Vec<u64>,
     pub last_auth_change: u64,
-    /// The entries that enable or disable authentication.
-    pub auth_switches: Vec<(u64, bool)>,
+    pub auth_switches: Vec<AuthSwitch>,
     /// The last login, which shows that authentication was enabled at that entry.
     pub last_login: u64,
     /// The highest auth revision with which a request was sent. It counts the changes to users and roles.
@@ -98,13 +135,14 @@ impl Survey {
     /// Reads all entries. Those that cannot be decoded are removed from the log.
     pub fn new(log: &mut Log, database: &Database) -> Result<Self, Error> {
         let mut survey = Self::default();
-        let stored = database.rows(BucketId::Members);
-        survey
-            .members
-            .extend(stored.filter_map(|(id, _)| u64::from_str_radix(str::from_utf8(id).ok()?, 16).ok()));
-        if let Some(state) = log.conf_state.as_ref().filter(|_| survey.members.is_empty()) {
+        let parse_id = |key: &Bytes| u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok();
+        survey.members.extend(database.rows(BucketId::Members).filter_map(|(key, _)| parse_id(key)));
+        if survey.members.is_empty()
+            && let Some(state) = &log.conf_state
+        {
             survey.members.extend(state.voters.iter().chain(&state.learners));
         }
+
         for index in log.indexes().collect::<Vec<_>>() {
             let entry = log.entry(index)?;
             if entry.kind != EntryKind::Normal {
@@ -132,40 +170,69 @@ impl Survey {
     fn add(&mut self, index: u64, request: &InternalRaftRequest) {
         let operations = operations(request);
         for put in puts(&operations) {
-            if put.ignore_value {
-                self.kept_values.insert(Bytes::copy_from_slice(&put.key));
-                continue;
-            }
-            let holder = self.puts.entry(put_fingerprint(put)).or_insert(Some(index));
-            *holder = holder.filter(|holder| *holder == index);
-            let similar =
-                self.value_lengths.entry(fingerprint(&put.key, put.value.len())).or_insert(index..=index);
-            *similar = *similar.start()..=index;
+            self.add_put(index, put);
         }
-
-        let is_anonymous = request.header.as_ref().is_none_or(|header| header.username.is_empty());
-        let lacks_credentials =
-            is_anonymous && self.auth_switches.last().is_some_and(|(_, enables)| *enables);
         if may_write(&operations) || request.lease_revoke.is_some() {
             self.writes.push(index);
-            if lacks_credentials {
+            if self.lacks_credentials(request) {
                 self.anonymous_writes.push(index);
             }
         }
-        if lacks_credentials && changes_auth(request) {
-            self.last_anonymous_auth_change = Some(index);
+
+        if let Some(grant) = &request.lease_grant {
+            self.leases.push(LeaseChange { index, id: grant.id, granted_ttl: Some(grant.ttl) });
+        }
+        if let Some(revoke) = &request.lease_revoke {
+            self.leases.push(LeaseChange { index, id: revoke.id, granted_ttl: None });
         }
 
-        self.leases.extend(request.lease_grant.as_ref().map(|grant| (index, grant.id, Some(grant.ttl))));
-        self.leases.extend(request.lease_revoke.as_ref().map(|revoke| (index, revoke.id, None)));
-        if changes_auth(request) {
-            self.last_auth_change = index;
-        }
+        self.add_auth(index, request);
         if operations.is_empty() && (changes_auth(request) || request.cluster_version_set.is_some()) {
             self.settings.push(index);
         }
+        if let Some(set) = &request.cluster_version_set
+            && let Ok(version) = set.ver.parse()
+        {
+            self.cluster_version = Some(version);
+        }
+        if let Some(alarm) = &request.alarm
+            && alarm.action == AlarmAction::Activate as i32
+        {
+            self.raised_alarms.insert((alarm.member_id, alarm.alarm));
+        }
+
+        let compared = request.txn.iter().flat_map(|txn| &txn.compare).filter_map(expected_mod_revision);
+        let compacted = request.compaction.as_ref().map(|compaction| compaction.revision);
+        for revision in compared.chain(compacted).filter(|revision| *revision < IMPLAUSIBLE_REVISION) {
+            self.highest_revision = self.highest_revision.max(revision);
+        }
+    }
+
+    fn add_put(&mut self, index: u64, put: &PutRequest) {
+        if put.ignore_value {
+            self.kept_values.insert(Bytes::copy_from_slice(&put.key));
+            return;
+        }
+
+        let holder = self.puts.entry(put_fingerprint(put)).or_insert(Some(index));
+        if *holder != Some(index) {
+            *holder = None;
+        }
+
+        let similar =
+            self.value_lengths.entry(fingerprint(&put.key, put.value.len())).or_insert(index..=index);
+        *similar = *similar.start()..=index;
+    }
+
+    fn add_auth(&mut self, index: u64, request: &InternalRaftRequest) {
+        if changes_auth(request) {
+            self.last_auth_change = index;
+            if self.lacks_credentials(request) {
+                self.last_anonymous_auth_change = Some(index);
+            }
+        }
         if request.auth_enable.is_some() || request.auth_disable.is_some() {
-            self.auth_switches.push((index, request.auth_enable.is_some()));
+            self.auth_switches.push(AuthSwitch { index, enables: request.auth_enable.is_some() });
         }
         if let Some(header) = &request.header {
             self.highest_auth_revision = self.highest_auth_revision.max(header.auth_revision);
@@ -173,26 +240,11 @@ impl Survey {
         if request.authenticate.is_some() {
             self.last_login = index;
         }
-        if let Some(set) = &request.cluster_version_set {
-            self.cluster_version = set.ver.parse().ok().or(self.cluster_version);
-        }
-        if let Some(alarm) = &request.alarm
-            && alarm.action == proto::etcdserverpb::alarm_request::AlarmAction::Activate as i32
-        {
-            self.raised_alarms.insert((alarm.member_id, alarm.alarm));
-        }
-        // A client can send any number, so ignore those that no cluster reaches.
-        let compared = request.txn.iter().flat_map(|txn| &txn.compare).filter_map(|compare| {
-            use proto::etcdserverpb::compare::{CompareResult, TargetUnion};
-            match compare.target_union {
-                Some(TargetUnion::ModRevision(revision)) if compare.result == CompareResult::Equal as i32 => {
-                    Some(revision)
-                }
-                _ => None,
-            }
-        });
-        let mentioned = compared.chain(request.compaction.as_ref().map(|compaction| compaction.revision));
-        self.highest_revision =
-            mentioned.filter(|revision| *revision < 1 << 48).fold(self.highest_revision, i64::max);
+    }
+
+    /// Returns whether the request names no user, although an earlier entry has enabled authentication.
+    fn lacks_credentials(&self, request: &InternalRaftRequest) -> bool {
+        let is_anonymous = request.header.as_ref().is_none_or(|header| header.username.is_empty());
+        is_anonymous && self.auth_switches.last().is_some_and(|switch| switch.enables)
     }
 }

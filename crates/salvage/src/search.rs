@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use types::Revision;
 
-use crate::history::{History, Trees};
+use crate::history::{History, Trees, Trust};
 use crate::key_tree::{KeyTree, newest_by_key};
 use crate::pages::Pages;
 use crate::records::{Gap, Record, START, follows, merge, parse_all};
@@ -28,10 +28,26 @@ struct Candidate {
 }
 
 impl Candidate {
+    /// Counts another copy of the record, and keeps the one that is more likely to be intact.
+    fn add_copy(&mut self, copy: Record) {
+        self.copies += 1;
+        if copy.may_be_damaged || self.record.has_same_content(&copy) {
+            return;
+        }
+
+        if self.record.may_be_damaged {
+            // With more than two copies, the earlier doubt may have come from a difference that is still unexplained.
+            self.record = Record { may_be_damaged: self.copies > 2, ..copy };
+        } else {
+            self.record.may_be_damaged = true;
+        }
+    }
+
     fn may_be_compacted(&self, compacted: i64) -> bool {
         self.record.put.is_some() && self.record.revision.main <= compacted
     }
 
+    /// Returns whether some run spans the record's revision without holding the record.
     fn is_compacted(&self, compacted: i64, spans: &Spans) -> bool {
         self.may_be_compacted(compacted) && spans.count_at(self.record.revision) > self.copies
     }
@@ -44,13 +60,16 @@ pub struct Search {
     /// The first and last put of each run. Only a put repeats its revision in its value, so only a put can be trusted to
     /// say how far a run reaches.
     runs: Vec<(Revision, Revision)>,
+    /// The first and last put of the run that is being read.
     open_run: Option<(Revision, Revision)>,
+    /// The last record of that run.
     previous: Option<Revision>,
     /// The highest revision that a run skips, which a compaction must have reached.
     highest_skipped: i64,
 }
 
 impl Search {
+    /// Adds the records of the previous transaction's tree. `is_trusted` becomes [`Candidate::is_trusted`].
     pub fn add_previous_tree(&mut self, tree: &KeyTree, previous: KeyTree, is_trusted: bool) {
         // An outdated root does not lead to the first record. If it holds a leaf, it may show no fault.
         if !previous.is_faulty && previous.complete_pages.len() > 1 {
@@ -66,6 +85,7 @@ impl Search {
         self.end_run();
     }
 
+    /// Adds each leaf of the file as a run of its own.
     pub fn add_all_leaves(&mut self, tree: &KeyTree, pages: &Pages<'_>) {
         for id in pages.all() {
             pages.visit_leaf(id, |leaf| parse_all(leaf).for_each(|record| self.add(tree, record, false)));
@@ -78,9 +98,11 @@ impl Search {
         self.previous = None;
     }
 
+    /// Continues the open run with `record`. A damaged or misplaced record ends the run.
     fn add(&mut self, tree: &KeyTree, record: Option<Record>, is_trusted: bool) {
-        let Some(record) = record.filter(|record| Some(record.revision) > self.previous) else {
-            return self.end_run();
+        let record = match record {
+            Some(record) if self.previous.is_none_or(|previous| previous < record.revision) => record,
+            Some(_) | None => return self.end_run(),
         };
 
         let revision = record.revision;
@@ -90,27 +112,23 @@ impl Search {
             self.highest_skipped = self.highest_skipped.max(Gap::between(previous, revision).last);
         }
         if record.put.is_some() {
-            self.open_run.get_or_insert((revision, revision)).1 = revision;
+            let first = self.open_run.map_or(revision, |(first, _)| first);
+            self.open_run = Some((first, revision));
         }
         if tree.get(revision).is_some() {
             return;
         }
 
         let first = || Candidate { record: record.clone(), copies: 0, is_trusted };
-        let known = self.candidates.entry(revision).or_insert_with(first);
-        known.copies += 1;
-        if !known.record.has_same_content(&record) && !record.may_be_damaged {
-            if known.record.may_be_damaged {
-                known.record = Record { may_be_damaged: known.copies > 2, ..record };
-            } else {
-                known.record.may_be_damaged = true;
-            }
-        }
+        self.candidates.entry(revision).or_insert_with(first).add_copy(record);
     }
 
     /// Returns the highest revision that a compaction is known to have reached.
     fn compacted(&self, trees: &Trees) -> i64 {
-        if trees.is_newest { trees.compacted } else { trees.compacted.max(self.highest_skipped) }
+        match trees.trust {
+            Trust::Verified | Trust::Newest => trees.compacted,
+            Trust::MayBeOlder => trees.compacted.max(self.highest_skipped),
+        }
     }
 
     /// Adds a hole to the tree wherever it lacks a record that it should have. An outdated page can hide such holes.
@@ -123,8 +141,10 @@ impl Search {
         for (revision, candidate) in &self.candidates {
             let record = &candidate.record;
             let is_missing = if revision.main > compacted {
+                // Nothing confirms the revision of a deletion on an orphan.
                 record.put.is_some() || candidate.is_trusted
             } else {
+                // A compaction keeps only the newest put of each key.
                 record.put.is_some()
                     && newest[&record.key].revision == *revision
                     && !candidate.is_compacted(compacted, &spans)
@@ -149,9 +169,11 @@ impl Search {
         let mut found = BTreeMap::new();
         let mut deletions = Vec::new();
         for (revision, candidate) in self.candidates {
-            if tree.holes.contains(&tree.neighbours(revision)) && !candidate.is_compacted(compacted, &spans) {
-                let may_be_compacted = candidate.record.may_be_compacted
-                    || candidate.may_be_compacted(compacted) && !candidate.is_trusted;
+            assert!(tree.get(revision).is_none(), "a candidate must not replace a record of the tree");
+            let is_in_hole = tree.holes.contains(&tree.neighbours(revision));
+            if is_in_hole && !candidate.is_compacted(compacted, &spans) {
+                let may_lack_deletion = candidate.may_be_compacted(compacted) && !candidate.is_trusted;
+                let may_be_compacted = candidate.record.may_be_compacted || may_lack_deletion;
                 found.insert(revision, Record { may_be_compacted, ..candidate.record });
             } else if tree.is_faulty && candidate.record.put.is_none() && revision.main <= compacted {
                 deletions.push(candidate.record);
@@ -196,6 +218,7 @@ fn remaining_gaps(tree: &KeyTree, found: &BTreeMap<Revision, Record>, spans: &Sp
 struct Spans {
     /// The start of each run in ascending order, with the highest end of any run up to that one.
     starts: Vec<(Revision, Revision)>,
+    /// The end of each run, in ascending order.
     ends: Vec<Revision>,
 }
 
@@ -212,14 +235,17 @@ impl Spans {
         Self { starts, ends }
     }
 
+    /// Returns the number of runs that start at or before `revision`.
     fn started_by(&self, revision: Revision) -> usize {
         self.starts.partition_point(|(start, _)| *start <= revision)
     }
 
+    /// Returns the number of runs that span `revision`.
     fn count_at(&self, revision: Revision) -> usize {
         self.started_by(revision).saturating_sub(self.ends.partition_point(|end| *end < revision))
     }
 
+    /// Returns whether a single run spans both revisions.
     fn one_covers(&self, first: Revision, last: Revision) -> bool {
         self.starts[..self.started_by(first)].last().is_some_and(|(_, end)| *end >= last)
     }

@@ -35,6 +35,17 @@ fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(std::io::Erro
     move |source| Error::Io { action, path: path.to_owned(), source }
 }
 
+/// Returns the names of the files in `dir`, in ascending order. A missing directory has none.
+fn file_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Error> {
+    match disk.list(dir) {
+        Ok(entries) => {
+            Ok(entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect())
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(failed("list", dir)(error)),
+    }
+}
+
 impl Source {
     /// Opens a database or snapshot file.
     ///
@@ -51,63 +62,62 @@ impl Source {
     /// # Errors
     /// A file exists but cannot be opened, or a running member holds it.
     pub fn member(disk: &dyn Disk, snap_dir: &Path, wal_dir: &Path) -> Result<Self, Error> {
-        let list = |dir: &Path| -> Result<Vec<String>, Error> {
-            match disk.list(dir) {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-                listed => {
-                    let files =
-                        listed.map_err(failed("list", dir))?.into_iter().filter(|entry| !entry.is_dir);
-                    Ok(files.map(|entry| entry.name).collect())
-                }
-            }
-        };
         let mut source = Self::default();
-        let names = list(snap_dir)?;
-        source.snapshots = names
+        source.open_snap_dir(disk, snap_dir)?;
+        source.open_wal_dir(disk, wal_dir)?;
+        Ok(source)
+    }
+
+    fn open_snap_dir(&mut self, disk: &dyn Disk, snap_dir: &Path) -> Result<(), Error> {
+        let names = file_names(disk, snap_dir)?;
+        self.snapshots = names
             .iter()
             .filter_map(|name| wal::snap::parse_file_name(name.trim_end_matches(BROKEN_SUFFIX)))
             .collect();
-        source.kept = names
+        self.kept = names
             .iter()
             .filter(|name| name.starts_with("db.damaged."))
             .map(|name| snap_dir.join(name))
             .collect();
-        source.offline_auth_revision =
+        self.offline_auth_revision =
             backend::offline::recorded_auth_revision(disk, &disk.parent_of(snap_dir));
 
         if names.iter().any(|name| name == "db") {
-            source.database = Some(source.open_database(disk, &snap_dir.join("db"))?);
+            self.database = Some(self.open_database(disk, &snap_dir.join("db"))?);
         }
         if let Some(name) = names.iter().rfind(|name| wal::snap::parse_db_file_name(name).is_some()) {
             let path = snap_dir.join(name);
-            source.received = Some((path.clone(), source.open_database(disk, &path)?));
+            self.received = Some((path.clone(), self.open_database(disk, &path)?));
         }
+        Ok(())
+    }
 
-        for file_name in list(wal_dir)? {
+    fn open_wal_dir(&mut self, disk: &dyn Disk, wal_dir: &Path) -> Result<(), Error> {
+        for file_name in file_names(disk, wal_dir)? {
             let Some(name) = SegmentName::parse(file_name.trim_end_matches(BROKEN_SUFFIX)) else { continue };
             let path = wal_dir.join(&file_name);
             let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
             let reader = Reader::new(file).map_err(failed("stat", &path))?;
             if file_name.ends_with(BROKEN_SUFFIX) {
-                source.broken_copies.push((name, reader));
+                self.broken_copies.push((name, reader));
             } else {
-                source.segments.push((name, reader));
+                self.segments.push((name, reader));
             }
         }
 
         // A member purges old segments, but not their copies.
-        let oldest = source.segments.first().map_or(0, |(name, _)| name.sequence);
-        source.broken_copies.retain(|(name, _)| name.sequence >= oldest);
+        let oldest = self.segments.first().map_or(0, |(name, _)| name.sequence);
+        self.broken_copies.retain(|(name, _)| name.sequence >= oldest);
 
         // A member whose database file was deleted keeps running, and still holds its last segment. That lock needs a
         // descriptor for writing, which a read-only file system refuses. Nothing is written through it.
-        if let Some((name, _)) = source.segments.last() {
+        if let Some((name, _)) = self.segments.last() {
             let path = wal_dir.join(name.file_name());
             if let Ok(file) = disk.open(&path, OpenMode::ReadWrite) {
-                source.lock(file, &path, LockKind::OfdExclusive)?;
+                self.lock(file, &path, LockKind::OfdExclusive)?;
             }
         }
-        Ok(source)
+        Ok(())
     }
 
     fn open_database(&mut self, disk: &dyn Disk, path: &Path) -> Result<Reader, Error> {
@@ -151,12 +161,7 @@ impl Source {
             log.add_broken_copy(name, reader, report);
         }
 
-        // Term 1 has no requests, so only a restore leaves keys in it. A restored file also holds roots of the old cluster,
-        // so the restore's `.snap` file counts if no meta page leads to a root.
-        let snapshot = self.snapshots.iter().copied().max_by_key(|snapshot| snapshot.index);
-        let snapshot = snapshot.filter(|_| matches!(database.root, RootSource::Search | RootSource::Lost));
-        let is_restored = [database.position, snapshot].iter().flatten().any(|position| position.term == 1)
-            && database.last_revision() > 1;
+        let is_restored = is_restored(&database, &self.snapshots);
         if is_restored && database.root == RootSource::Search {
             let text = "the root that was found may be from before the restore of this member, so later changes to users, roles \
                         and leases may be missing";
@@ -178,4 +183,17 @@ impl Source {
         self.snapshots.into_iter().for_each(|position| log.add_snapshot_file(position));
         (database, log, self.locks)
     }
+}
+
+/// Returns whether a restore wrote the database. Term 1 has no requests, so only a restore leaves keys in it.
+fn is_restored(database: &Database, snapshots: &[LogPosition]) -> bool {
+    let is_in_first_term = |position: &LogPosition| position.term == 1;
+
+    // A restored file also holds roots of the old cluster, so the restore's `.snap` file counts if no meta page leads to
+    // a root.
+    let newest_snapshot = match database.root {
+        RootSource::Search | RootSource::Lost => snapshots.iter().max_by_key(|snapshot| snapshot.index),
+        RootSource::NewestMeta | RootSource::OtherMeta => None,
+    };
+    database.last_revision() > 1 && database.position.iter().chain(newest_snapshot).any(is_in_first_term)
 }

@@ -7,15 +7,15 @@ use auth::{AuthError, Identity};
 use lease::Lessor;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Op;
-use proto::etcdserverpb::{AlarmType, Compare, InternalRaftRequest, RequestOp};
+use proto::etcdserverpb::{AlarmType, Compare, InternalRaftRequest, PutRequest, RequestOp, TxnRequest};
 use types::KeyRange;
 
 use super::{Model, Origin, State};
-use crate::records::fingerprint;
-use crate::requests::{self, may_write, put_fingerprint};
+use crate::records::{Put, fingerprint};
+use crate::requests::{self, expected_mod_revision, may_write, put_fingerprint};
 
 /// The outcome of a condition.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub(super) holds: bool,
     pub(super) is_guess: bool,
@@ -29,17 +29,20 @@ impl Verdict {
         Self { holds, is_guess: true }
     }
 
+    /// One operand that is certainly true makes the result certain.
     pub(super) fn or(self, other: Self) -> Self {
-        let negate = |verdict: Self| Self { holds: !verdict.holds, ..verdict };
-        negate(negate(self).and(negate(other)))
+        if self == Self::TRUE || other == Self::TRUE {
+            return Self::TRUE;
+        }
+        Self { holds: self.holds || other.holds, is_guess: self.is_guess || other.is_guess }
     }
 
+    /// One operand that is certainly false makes the result certain.
     pub(super) fn and(self, other: Self) -> Self {
-        let is_certainly_false = |verdict: Self| !verdict.holds && !verdict.is_guess;
-        match is_certainly_false(self) || is_certainly_false(other) {
-            true => Self::FALSE,
-            false => Self { holds: self.holds && other.holds, is_guess: self.is_guess || other.is_guess },
+        if self == Self::FALSE || other == Self::FALSE {
+            return Self::FALSE;
         }
+        Self { holds: self.holds && other.holds, is_guess: self.is_guess || other.is_guess }
     }
 }
 
@@ -47,7 +50,9 @@ impl Verdict {
 #[derive(Default)]
 pub(super) struct Path<'r> {
     pub(super) operations: Vec<&'r Op>,
+    /// Whether the choice of any branch is a guess.
     pub(super) is_guess: bool,
+    /// Whether the number of revisions cannot confirm such a guess.
     pub(super) has_guessed_branch: bool,
     /// The highest revision that a compared key is known to have had.
     pub(super) floor: i64,
@@ -57,30 +62,37 @@ impl Model<'_> {
     /// Returns whether alarms and permissions allow a request.
     pub(super) fn admits(&self, request: &InternalRaftRequest, operations: &[RequestOp]) -> Verdict {
         let is_active = |kind: AlarmType| self.alarms.iter().any(|(_, active)| *active == kind as i32);
-        if is_active(AlarmType::Corrupt) || is_active(AlarmType::Nospace) && apply::quota::cost(request) > 0 {
+        let lacks_space = is_active(AlarmType::Nospace) && apply::quota::cost(request) > 0;
+        if is_active(AlarmType::Corrupt) || lacks_space {
             // The entry that cleared the alarm may be missing.
             return Verdict { holds: false, is_guess: self.unlogged_until > 0 };
         }
-        if !self.is_auth_enabled {
-            return Verdict::TRUE;
-        }
+
+        if self.is_auth_enabled { self.permits(request, operations) } else { Verdict::TRUE }
+    }
+
+    /// Returns whether the user who sent a request has the permissions for it.
+    fn permits(&self, request: &InternalRaftRequest, operations: &[RequestOp]) -> Verdict {
         // Only the users and roles after the last change are known.
-        let is_known = self.index > self.evidence.survey.last_auth_change && self.auth.is_enabled();
+        let knows_users = self.index > self.evidence.survey.last_auth_change && self.auth.is_enabled();
         let Some(header) = request.header.as_ref().filter(|header| !header.username.is_empty()) else {
-            return Verdict { holds: false, is_guess: !is_known };
+            return Verdict { holds: false, is_guess: !knows_users };
         };
+        if !knows_users {
+            return Verdict::guess(true);
+        }
+
         let who = Identity { username: header.username.clone(), revision: header.auth_revision };
         let lessor = Lessor::new(lease::Options::default());
-        let txn = proto::etcdserverpb::TxnRequest { success: operations.to_vec(), ..Default::default() };
-        // Using a lease needs permissions for all of its keys, which are not tracked.
-        let uses_lease =
-            request.lease_revoke.is_some() || requests::puts(operations).iter().any(|put| put.lease != 0);
-        match (Access { auth: self.auth, lessor: &lessor, who: &who }).txn(&txn) {
-            _ if !is_known => Verdict::guess(true),
-            Ok(()) => Verdict {
-                holds: true,
-                is_guess: uses_lease && self.auth.may_administrate(Some(&who)).is_err(),
-            },
+        let access = Access { auth: self.auth, lessor: &lessor, who: &who };
+        match access.txn(&TxnRequest { success: operations.to_vec(), ..TxnRequest::default() }) {
+            Ok(()) => {
+                // Using a lease needs permissions for all of its keys, which are not tracked.
+                let uses_lease = request.lease_revoke.is_some()
+                    || requests::puts(operations).iter().any(|put| put.lease != 0);
+                let is_root = self.auth.may_administrate(Some(&who)).is_ok();
+                Verdict { holds: true, is_guess: uses_lease && !is_root }
+            }
             Err(AuthError::PermissionDenied) if self.evidence.database.has_complete_auth() => Verdict::FALSE,
             // `etcdutl auth reset-root` raises the auth revision without an entry, so an old one proves nothing.
             Err(_) => Verdict::guess(true),
@@ -89,29 +101,38 @@ impl Model<'_> {
 
     /// Returns whether the operations pass the checks that precede their execution.
     pub(super) fn can_execute(&self, path: &Path<'_>) -> Verdict {
-        path.operations.iter().fold(Verdict::TRUE, |verdict, operation| match operation {
-            Op::RequestPut(put) => {
-                let has_lease = match self.leases.get(&put.lease) {
-                    _ if put.lease == 0 => Verdict::TRUE,
-                    Some(exists) => Verdict { holds: *exists, is_guess: false },
-                    None if self.unlogged_until == 0 => Verdict::FALSE,
-                    None => Verdict::guess(true),
-                };
-                let state = self.current(&put.key);
-                let has_key = match put.ignore_value || put.ignore_lease {
-                    true => Verdict {
-                        holds: state.is_some_and(|state| state.put.is_some())
-                            || !put.ignore_value && !self.is_sure(state),
-                        is_guess: !self.is_sure(state),
-                    },
-                    false => Verdict::TRUE,
-                };
-                verdict.and(has_lease).and(has_key)
-            }
+        let verdicts = path.operations.iter().map(|operation| match operation {
+            Op::RequestPut(put) => self.has_lease(put.lease).and(self.has_required_key(put)),
             // The revision may have been compacted, which fails the whole transaction.
-            Op::RequestRange(range) if range.revision > 0 => verdict.and(Verdict::guess(true)),
-            _ => verdict,
-        })
+            Op::RequestRange(range) if range.revision > 0 => Verdict::guess(true),
+            _ => Verdict::TRUE,
+        });
+        verdicts.fold(Verdict::TRUE, Verdict::and)
+    }
+
+    fn has_lease(&self, id: i64) -> Verdict {
+        match self.leases.get(&id) {
+            _ if id == 0 => Verdict::TRUE,
+            Some(exists) => Verdict { holds: *exists, is_guess: false },
+            // A complete log would have the grant.
+            None if self.unlogged_until == 0 => Verdict::FALSE,
+            None => Verdict::guess(true),
+        }
+    }
+
+    /// A put that keeps the value or the lease of its key needs that key to exist.
+    fn has_required_key(&self, put: &PutRequest) -> Verdict {
+        if !put.ignore_value && !put.ignore_lease {
+            return Verdict::TRUE;
+        }
+
+        let state = self.current(&put.key);
+        let exists = state.is_some_and(|state| state.put.is_some());
+        if self.is_sure(state) {
+            return Verdict { holds: exists, is_guess: false };
+        }
+        // A put that keeps an unknown value cannot be followed.
+        Verdict::guess(exists || !put.ignore_value)
     }
 
     /// Selects the branches of transactions. `known_put` is the fingerprint of a put that was executed.
@@ -126,77 +147,90 @@ impl Model<'_> {
                 path.operations.push(operation);
                 continue;
             };
-            let has_known_put = |branch: &[RequestOp]| {
-                known_put.is_some_and(|known| {
-                    requests::puts(branch).into_iter().any(|put| put_fingerprint(put) == known)
-                })
-            };
-            let verdict = match (has_known_put(&txn.success), has_known_put(&txn.failure)) {
-                (true, false) => Verdict::TRUE,
-                (false, true) => Verdict::FALSE,
-                _ => txn
-                    .compare
-                    .iter()
-                    .fold(Verdict::TRUE, |verdict, compare| verdict.and(self.holds(compare))),
-            };
-            let (taken, other) =
-                if verdict.holds { (&txn.success, &txn.failure) } else { (&txn.failure, &txn.success) };
-            path.is_guess |= verdict.is_guess;
-            let is_alone = operations.len() == 1 && !may_write(if may_write(taken) { other } else { taken });
-            path.has_guessed_branch |= verdict.is_guess && (!is_alone || known_put.is_some());
-            for compare in txn.compare.iter().filter(|_| verdict.holds) {
-                if let (Some(TargetUnion::ModRevision(revision)), 0) = (&compare.target_union, compare.result)
-                {
-                    path.floor = path.floor.max(*revision);
-                }
+
+            let verdict = self.succeeds(txn, known_put);
+            if verdict.is_guess {
+                // If only one branch writes, the number of revisions shows which one ran.
+                let is_countable = operations.len() == 1
+                    && known_put.is_none()
+                    && !(may_write(&txn.success) && may_write(&txn.failure));
+                path.is_guess = true;
+                path.has_guessed_branch |= !is_countable;
             }
-            self.choose_path(taken, known_put, path);
+
+            if verdict.holds {
+                path.floor = txn.compare.iter().filter_map(expected_mod_revision).fold(path.floor, i64::max);
+                self.choose_path(&txn.success, known_put, path);
+            } else {
+                self.choose_path(&txn.failure, known_put, path);
+            }
         }
     }
 
+    /// Returns whether a transaction takes its success branch.
+    fn succeeds(&self, txn: &TxnRequest, known_put: Option<u64>) -> Verdict {
+        let has_known_put = |branch: &[RequestOp]| {
+            known_put.is_some_and(|known| {
+                requests::puts(branch).into_iter().any(|put| put_fingerprint(put) == known)
+            })
+        };
+        match (has_known_put(&txn.success), has_known_put(&txn.failure)) {
+            (true, false) => Verdict::TRUE,
+            (false, true) => Verdict::FALSE,
+            _ => txn.compare.iter().map(|compare| self.holds(compare)).fold(Verdict::TRUE, Verdict::and),
+        }
+    }
+
+    /// Evaluates a comparison. For a range, it must hold for every key, or for a missing key if the range is empty.
     fn holds(&self, compare: &Compare) -> Verdict {
         if compare.range_end.is_empty() {
             return self.satisfies(compare, &compare.key, self.current(&compare.key));
         }
+
         let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
         let states = self.keys_in(&range).map(|name| (name, self.current(name)));
         let live = states.filter(|(_, state)| state.is_some_and(|state| state.put.is_some()));
         let verdict = live.map(|(name, state)| self.satisfies(compare, name, state)).reduce(Verdict::and);
         let verdict = verdict.unwrap_or_else(|| self.satisfies(compare, b"", None));
-        verdict.and(Verdict { holds: true, is_guess: !self.knows_all_keys })
+
+        // The range may have keys that the model does not know.
+        if self.knows_all_keys { verdict } else { verdict.and(Verdict::guess(true)) }
     }
 
+    /// Evaluates a comparison for one key in `state`.
     fn satisfies(&self, compare: &Compare, key: &[u8], state: Option<State>) -> Verdict {
-        use CompareTarget as Target;
-        let (Ok(target), Ok(result)) =
-            (Target::try_from(compare.target), CompareResult::try_from(compare.result))
+        let (Ok(target), Ok(operator)) =
+            (CompareTarget::try_from(compare.target), CompareResult::try_from(compare.result))
         else {
             return Verdict::guess(true);
         };
         let is_sure = self.is_sure(state);
-        let decide = |ordering: Ordering| Verdict {
-            holds: match result {
-                CompareResult::Equal => ordering.is_eq(),
-                CompareResult::NotEqual => ordering.is_ne(),
-                CompareResult::Greater => ordering.is_gt(),
-                CompareResult::Less => ordering.is_lt(),
-            },
-            is_guess: !is_sure,
+        let wanted = wanted_number(target, compare);
+
+        // How the key's field relates to the wanted value, or `None` if the model cannot tell.
+        let ordering = match state {
+            Some(State { put: Some(put), .. }) if target == CompareTarget::Value => {
+                order_values(compare, operator, key, &put, is_sure)
+            }
+            Some(state @ State { put: Some(put), .. }) => self.order_numbers(target, wanted, state, &put),
+            _ if !is_sure => None,
+            // For a missing key, every comparison of the value fails, and all numbers are 0.
+            _ if target == CompareTarget::Value => return Verdict::FALSE,
+            _ => Some(0.cmp(&wanted)),
         };
-        let wanted = match (target, &compare.target_union) {
-            (Target::Version, Some(TargetUnion::Version(number)))
-            | (Target::Create, Some(TargetUnion::CreateRevision(number)))
-            | (Target::Mod, Some(TargetUnion::ModRevision(number)))
-            | (Target::Lease, Some(TargetUnion::Lease(number))) => *number,
-            _ => 0,
+        let Some(ordering) = ordering else { return Verdict::guess(true) };
+
+        let holds = match operator {
+            CompareResult::Equal => ordering.is_eq(),
+            CompareResult::NotEqual => ordering.is_ne(),
+            CompareResult::Greater => ordering.is_gt(),
+            CompareResult::Less => ordering.is_lt(),
         };
-        let Some((state, put)) = state.and_then(|state| Some((state, state.put?))) else {
-            return match target {
-                _ if !is_sure => Verdict::guess(true),
-                Target::Value => Verdict::FALSE,
-                _ => decide(0.cmp(&wanted)),
-            };
-        };
+        Verdict { holds, is_guess: !is_sure }
+    }
+
+    /// Compares a numeric field of an existing key with `wanted`.
+    fn order_numbers(&self, target: CompareTarget, wanted: i64, state: State, put: &Put) -> Option<Ordering> {
         let (has_exact_revision, has_exact_version, floor) = match state.origin {
             Origin::Record(_) => (true, true, state.revision - 1),
             Origin::Entry(from) => (
@@ -205,28 +239,54 @@ impl Model<'_> {
                 from.floor,
             ),
         };
+
         match target {
-            Target::Lease => decide(put.lease.cmp(&wanted)),
-            Target::Value => {
-                let value = match &compare.target_union {
-                    Some(TargetUnion::Value(value)) => &value[..],
-                    _ => &[],
-                };
-                match result {
-                    _ if fingerprint(key, value) == put.fingerprint => decide(Ordering::Equal),
-                    CompareResult::Equal if !is_sure => Verdict::guess(true),
-                    CompareResult::Equal | CompareResult::NotEqual => decide(Ordering::Less),
-                    // The values are not in memory.
-                    _ => Verdict::guess(true),
-                }
-            }
-            _ if wanted <= 0 => decide(Ordering::Greater),
-            Target::Mod if wanted <= floor => decide(Ordering::Greater),
-            _ if !is_sure => Verdict::guess(true),
-            Target::Mod if has_exact_revision => decide(state.revision.cmp(&wanted)),
-            Target::Version if has_exact_version => decide(put.version.cmp(&wanted)),
-            Target::Create if has_exact_version => decide(put.create_revision.cmp(&wanted)),
-            _ => Verdict::guess(true),
+            CompareTarget::Lease => Some(put.lease.cmp(&wanted)),
+            // The revisions and the version of an existing key are positive.
+            _ if wanted <= 0 => Some(Ordering::Greater),
+            CompareTarget::Mod if wanted <= floor => Some(Ordering::Greater),
+            _ if !self.is_sure(Some(state)) => None,
+            CompareTarget::Mod if has_exact_revision => Some(state.revision.cmp(&wanted)),
+            CompareTarget::Version if has_exact_version => Some(put.version.cmp(&wanted)),
+            CompareTarget::Create if has_exact_version => Some(put.create_revision.cmp(&wanted)),
+            _ => None,
         }
+    }
+}
+
+/// Returns the number in a comparison. As in etcd, it is 0 if it belongs to another target.
+fn wanted_number(target: CompareTarget, compare: &Compare) -> i64 {
+    match (target, &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(number)))
+        | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
+        | (CompareTarget::Mod, Some(TargetUnion::ModRevision(number)))
+        | (CompareTarget::Lease, Some(TargetUnion::Lease(number))) => *number,
+        _ => 0,
+    }
+}
+
+/// Compares the value of an existing key with the wanted one. Only fingerprints are in memory, so the order of two
+/// different values is unknown.
+fn order_values(
+    compare: &Compare,
+    operator: CompareResult,
+    key: &[u8],
+    put: &Put,
+    is_sure: bool,
+) -> Option<Ordering> {
+    let wanted = match &compare.target_union {
+        Some(TargetUnion::Value(value)) => &value[..],
+        _ => &[],
+    };
+    if fingerprint(key, wanted) == put.fingerprint {
+        return Some(Ordering::Equal);
+    }
+
+    match operator {
+        // A lost write may have stored the wanted value.
+        CompareResult::Equal if !is_sure => None,
+        // Either direction gives the same result.
+        CompareResult::Equal | CompareResult::NotEqual => Some(Ordering::Less),
+        CompareResult::Greater | CompareResult::Less => None,
     }
 }

@@ -31,23 +31,41 @@ impl Interval {
         self.guessed_writes > 0 || self.has_guessed_refusal || self.has_guessed_branch
     }
 
+    /// Returns whether the log lacks entries here, or the model created fewer revisions than the closing anchor shows.
+    pub(super) fn lacks_writes(&self) -> bool {
+        self.has_hole || self.surplus.is_some_and(|surplus| surplus < 0)
+    }
+
     /// Returns whether the outcome of every entry is certain.
     pub fn is_verified(&self) -> bool {
-        let is_counted = self.is_anchored && self.surplus == Some(0);
-        // A wrong guess in one direction can hide one in the other.
-        let is_ambiguous = self.has_guessed_branch
-            || self.has_unexplained_record
-            || self.has_guessed_refusal && self.guessed_writes > 0;
-        !self.has_hole
-            && self.surplus.is_none_or(|surplus| surplus >= 0)
-            && (!self.has_guess() || is_counted && !is_ambiguous)
+        if self.lacks_writes() {
+            return false;
+        }
+        if !self.has_guess() {
+            return true;
+        }
+
+        // The right number of revisions confirms the guesses, unless a wrong one can hide another.
+        let has_right_count = self.is_anchored && self.surplus == Some(0);
+        let has_opposite_guesses = self.has_guessed_refusal && self.guessed_writes > 0;
+        has_right_count && !has_opposite_guesses && !self.has_guessed_branch && !self.has_unexplained_record
+    }
+
+    /// Returns the revisions of the interval, and at least one.
+    pub fn revisions(&self) -> Gap {
+        Gap { first: self.after + 1, last: self.until.max(self.after + 1) }
     }
 
     /// Returns the revisions for which the interval is known to hold the entries.
     pub fn covered(&self) -> Option<Gap> {
-        let is_located = self.is_anchored || self.surplus.is_some();
-        let first = self.after + 1 + if self.is_anchored { 0 } else { self.guessed_writes };
-        let is_complete = is_located && !self.has_hole && self.surplus.is_none_or(|surplus| surplus >= 0);
-        (is_complete && first <= self.until).then_some(Gap { first, last: self.until })
+        let has_any_anchor = self.is_anchored || self.surplus.is_some();
+        if !has_any_anchor || self.lacks_writes() {
+            return None;
+        }
+
+        // An estimated start is one revision too early for each guessed write that did not happen.
+        let uncertainty = if self.is_anchored { 0 } else { self.guessed_writes };
+        let first = self.after + 1 + uncertainty;
+        (first <= self.until).then_some(Gap { first, last: self.until })
     }
 }

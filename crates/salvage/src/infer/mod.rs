@@ -51,15 +51,18 @@ pub enum Origin {
 /// How reliable a state is that comes from an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Inferred {
+    /// The position of the entry's interval in [`Inference::intervals`].
     pub interval: usize,
     /// Whether the change depends on a guess.
     pub is_guess: bool,
     has_exact_revision: bool,
+    /// Whether the key's version and its creation revision are the true ones.
     has_exact_version: bool,
     /// The true revision is greater than this.
     floor: i64,
 }
 
+/// The two states of a key. See the module documentation.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Key {
     current: Option<State>,
@@ -90,25 +93,72 @@ pub struct Inference {
 
 /// Follows the whole log. `auth` holds the users and roles after its last entry.
 pub fn infer(evidence: &Evidence, auth: &AuthStore) -> Result<Inference, Error> {
-    let Evidence { database, log, survey, anchors, .. } = evidence;
-    let is_from_start = log.starts_empty();
-    let mut start = match (is_from_start, anchors.first()) {
-        (true, _) => 1,
-        (false, Some(anchor)) => {
-            let writes = survey.writes.partition_point(|index| *index <= anchor.index);
-            (anchor.revision - writes as i64).max(1)
-        }
-        (false, None) => database.last_revision(),
-    };
-    if !is_from_start && !anchors.is_empty() {
-        // The estimate assumes that every request created a revision. Correct it by a trial run to the first anchor.
-        let mut trial = Model::new(evidence, auth, start);
-        trial.follow(|model| model.intervals.len() > 1)?;
-        start = (start - trial.intervals[0].surplus.unwrap_or(0)).max(1);
-    }
-    let mut model = Model::new(evidence, auth, start);
+    let mut model = Model::new(evidence, auth, revision_before_log(evidence, auth)?);
     model.follow(|_| false)?;
     Ok(model.finish())
+}
+
+/// Returns the revision of the store before the first entry of the log. It is an estimate unless the log starts empty.
+fn revision_before_log(evidence: &Evidence, auth: &AuthStore) -> Result<i64, Error> {
+    let Evidence { database, log, survey, anchors, .. } = evidence;
+    if log.starts_empty() {
+        return Ok(1);
+    }
+    let Some(anchor) = anchors.first() else { return Ok(database.last_revision()) };
+
+    // Assume that every write up to the first anchor created a revision, and correct that by a trial run.
+    let writes = survey.writes.partition_point(|index| *index <= anchor.index);
+    let estimate = (anchor.revision - writes as i64).max(1);
+    let mut trial = Model::new(evidence, auth, estimate);
+    trial.follow(|model| model.intervals.len() > 1)?;
+    Ok((estimate - trial.intervals[0].surplus.unwrap_or(0)).max(1))
+}
+
+/// What the model can know about the store before the first entry of the log.
+struct Prehistory {
+    uncertain_until: i64,
+    knows_all_keys: bool,
+    unlogged_until: i64,
+}
+
+impl Prehistory {
+    fn before(start: i64, evidence: &Evidence) -> Self {
+        let Evidence { database, log, anchors, .. } = evidence;
+        if log.starts_empty() {
+            return Self { uncertain_until: 0, knows_all_keys: true, unlogged_until: 0 };
+        }
+        if anchors.is_empty() {
+            return Self { uncertain_until: start, knows_all_keys: false, unlogged_until: start };
+        }
+
+        let gaps: Vec<_> = database.history.gaps.iter().filter(|gap| gap.first <= start).collect();
+        // A gap among compacted revisions hides keys, but no change to a key that has survived.
+        let hiding = gaps.iter().filter(|gap| gap.last > database.finished_compaction);
+        Self {
+            uncertain_until: hiding.map(|gap| gap.last.min(start)).max().unwrap_or(0),
+            knows_all_keys: gaps.is_empty() && database.compacted <= start,
+            unlogged_until: start,
+        }
+    }
+}
+
+/// Returns whether each known lease exists before the first entry of the log.
+fn leases_before_log(evidence: &Evidence) -> HashMap<i64, bool> {
+    let stored = crate::output::stored_leases(&evidence.database);
+    let mut leases: HashMap<_, _> = stored.map(|lease| (lease.id.0, true)).collect();
+
+    // The first entry about a lease decides: the lease existed if that entry revokes it.
+    for change in evidence.survey.leases.iter().rev() {
+        leases.insert(change.id, change.granted_ttl.is_none());
+    }
+    leases
+}
+
+/// Returns the stored alarms that no entry of the log raises.
+fn alarms_before_log(evidence: &Evidence) -> HashSet<(u64, i32)> {
+    let stored = evidence.database.rows(BucketId::Alarm).filter_map(|(key, _)| schema::parse_alarm_key(key));
+    let stored = stored.map(|(member, kind)| (member.0, kind));
+    stored.filter(|alarm| !evidence.survey.raised_alarms.contains(alarm)).collect()
 }
 
 struct Model<'a> {
@@ -121,18 +171,22 @@ struct Model<'a> {
     attached: HashMap<i64, BTreeSet<Bytes>>,
     /// Whether a lease exists, if the log or the database tells.
     leases: HashMap<i64, bool>,
+    /// The active alarms, as member and type.
     alarms: HashSet<(u64, i32)>,
     is_auth_enabled: bool,
     revision: i64,
     /// The last entry that was followed.
     index: u64,
+    /// The positions of the first stored record and the first anchor that have not been passed.
     next_record: usize,
     next_anchor: usize,
+    /// One for each anchor that has been passed, and the open one.
     intervals: Vec<Interval>,
     /// Changes up to this revision may have been missed, so older states may be outdated.
     uncertain_until: i64,
     /// Whether a key without a state is known not to exist.
     knows_all_keys: bool,
+    /// This and the following fields become those of [`Inference`].
     unlogged_until: i64,
     unapplied_until: i64,
     rebuilt_entries: usize,
@@ -140,42 +194,37 @@ struct Model<'a> {
 
 impl<'a> Model<'a> {
     fn new(evidence: &'a Evidence, auth: &'a AuthStore, start: i64) -> Self {
-        let Evidence { database, log, survey, anchors, .. } = evidence;
-        let is_from_start = log.starts_empty();
-        let earlier_gaps = database.history.gaps.iter().filter(|gap| gap.first <= start && !is_from_start);
-        // A gap among compacted revisions hides keys, but no change to a key that has survived.
-        let hiding = earlier_gaps.clone().filter(|gap| gap.last > database.finished_compaction);
-        let has_unknown_start = !is_from_start && anchors.is_empty();
-        let uncertain_until =
-            hiding.map(|gap| gap.last.min(start)).chain(has_unknown_start.then_some(start)).max();
-        let mut leases: HashMap<_, _> =
-            crate::output::stored_leases(database).map(|lease| (lease.id.0, true)).collect();
-        leases.extend(survey.leases.iter().rev().map(|(_, id, ttl)| (*id, ttl.is_none())));
-        let alarms = database.rows(BucketId::Alarm).filter_map(|(key, _)| schema::parse_alarm_key(key));
-        let alarms = alarms.map(|(member, kind)| (member.0, kind));
+        let Evidence { log, survey, .. } = evidence;
+        let Prehistory { uncertain_until, knows_all_keys, unlogged_until } =
+            Prehistory::before(start, evidence);
+        let is_auth_enabled = match survey.auth_switches.first() {
+            Some(first) => !first.enables,
+            None => auth.is_enabled(),
+        };
+        let first_interval = Interval {
+            after: start,
+            until: OPEN_END,
+            is_anchored: log.starts_empty(),
+            ..Interval::default()
+        };
+
         let mut model = Self {
             evidence,
             auth,
             keys: BTreeMap::new(),
             undeleted: BTreeSet::new(),
             attached: HashMap::new(),
-            leases,
-            alarms: alarms.filter(|alarm| !survey.raised_alarms.contains(alarm)).collect(),
-            is_auth_enabled: survey.auth_switches.first().map_or(auth.is_enabled(), |(_, enables)| !enables),
+            leases: leases_before_log(evidence),
+            alarms: alarms_before_log(evidence),
+            is_auth_enabled,
             revision: start,
             index: log.indexes().next().map_or(0, |first| first - 1),
             next_record: 0,
             next_anchor: 0,
-            intervals: vec![Interval {
-                after: start,
-                until: OPEN_END,
-                is_anchored: is_from_start,
-                ..Interval::default()
-            }],
-            uncertain_until: uncertain_until.unwrap_or(0),
-            knows_all_keys: is_from_start
-                || !has_unknown_start && earlier_gaps.count() == 0 && database.compacted <= start,
-            unlogged_until: if is_from_start { 0 } else { start },
+            intervals: vec![first_interval],
+            uncertain_until,
+            knows_all_keys,
+            unlogged_until,
             unapplied_until: 0,
             rebuilt_entries: 0,
         };
@@ -183,19 +232,27 @@ impl<'a> Model<'a> {
         model
     }
 
-    fn interval(&mut self) -> &mut Interval {
+    /// Returns the open interval.
+    fn interval(&self) -> &Interval {
+        self.intervals.last().expect("a model starts with an interval")
+    }
+
+    fn interval_mut(&mut self) -> &mut Interval {
         self.intervals.last_mut().expect("a model starts with an interval")
     }
 
+    /// Returns the anchor that will close the open interval.
     fn anchor(&self) -> Option<Anchor> {
         self.evidence.anchors.get(self.next_anchor).copied()
     }
 
     /// Returns whether `revision` is the true revision of the store.
     fn is_exact(&self) -> bool {
-        self.intervals.last().is_some_and(|last| last.is_anchored && !last.has_hole && !last.has_guess())
+        let interval = self.interval();
+        interval.is_anchored && !interval.has_hole && !interval.has_guess()
     }
 
+    /// Follows the entries of the log, until its end or until `is_done`.
     fn follow(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Error> {
         let log = &self.evidence.log;
         for index in log.indexes() {
@@ -203,20 +260,35 @@ impl<'a> Model<'a> {
             if is_done(self) {
                 return Ok(());
             }
-            let anchor = self.anchor().filter(|anchor| anchor.index == index && anchor.put.is_some());
-            if let Some(anchor) = anchor {
-                self.close_interval(anchor, anchor.revision - 1);
-            }
-            self.index = index;
-            if let Some(request) = requests::request(&log.entry(index)?) {
-                self.apply(&request, anchor);
-            }
-            self.revision = anchor.map_or(self.revision, |anchor| anchor.revision);
-            self.absorb(self.anchor().map_or(self.revision, |next| {
-                self.revision.min(next.revision - i64::from(next.put.is_some()))
-            }));
+            self.follow_entry(index)?;
         }
+
         self.advance_to(log.commit.max(self.evidence.database.applied()).max(self.index));
+        Ok(())
+    }
+
+    fn follow_entry(&mut self, index: u64) -> Result<(), Error> {
+        assert_eq!(index, self.index + 1, "missing entries must have been noted");
+        let anchor = self.anchor().filter(|anchor| anchor.index == index && anchor.put.is_some());
+        if let Some(anchor) = anchor {
+            self.close_interval(anchor, anchor.revision - 1);
+        }
+
+        self.index = index;
+        if let Some(request) = requests::request(&self.evidence.log.entry(index)?) {
+            self.apply(&request, anchor);
+        }
+        if let Some(anchor) = anchor {
+            self.revision = anchor.revision;
+        }
+
+        // Guesses may have raised the revision too far, so leave the records from the next anchor's entry on.
+        let limit = match self.anchor() {
+            Some(Anchor { revision, put: Some(_), .. }) => revision - 1,
+            Some(Anchor { revision, put: None, .. }) => revision,
+            None => OPEN_END,
+        };
+        self.absorb(self.revision.min(limit));
         Ok(())
     }
 
@@ -229,63 +301,88 @@ impl<'a> Model<'a> {
         self.skip_to(index);
     }
 
+    /// Treats the entries after the last followed one and up to `index` as lost.
     fn skip_to(&mut self, index: u64) {
-        if index > self.index {
-            self.interval().has_hole = true;
-            (self.index, self.knows_all_keys) = (index, false);
-            (self.uncertain_until, self.unlogged_until) = (self.revision, self.revision);
-            if index > self.evidence.database.applied() {
-                self.unapplied_until = self.revision;
-                // Leave a revision for the lost entries, so that earlier and later states can be told apart.
-                self.revision += 1;
-            }
+        if index <= self.index {
+            return;
         }
+
+        self.index = index;
+        self.interval_mut().has_hole = true;
+        self.note_missed_writes(self.revision);
+        if index > self.evidence.database.applied() {
+            self.unapplied_until = self.revision;
+            // Leave a revision for the lost entries, so that earlier and later states can be told apart.
+            self.revision += 1;
+        }
+    }
+
+    /// Notes that the model may have missed writes to any key up to `revision`.
+    fn note_missed_writes(&mut self, revision: i64) {
+        self.uncertain_until = revision;
+        self.unlogged_until = revision;
+        self.knows_all_keys = false;
     }
 
     /// Ends the current interval at an anchor, before which the store was at `revision`.
     fn close_interval(&mut self, anchor: Anchor, revision: i64) {
-        let (surplus, is_exact) = (self.revision - revision, self.is_exact());
-        let interval = self.interval();
-        (interval.until, interval.surplus) = (anchor.revision, Some(surplus));
-        if interval.has_hole || surplus < 0 {
-            (self.uncertain_until, self.unlogged_until, self.knows_all_keys) = (revision, revision, false);
-        }
-        self.absorb(revision);
+        assert_eq!(self.anchor(), Some(anchor), "anchors must be passed in order");
+        let is_consistent_index = anchor.put.is_none();
+        let surplus = self.revision - revision;
         // If the log certainly created more revisions than the database holds, the database's last pages are outdated.
-        if !(is_exact && anchor.put.is_none() && surplus > 0) {
+        let is_anchor_outdated = is_consistent_index && self.is_exact() && surplus > 0;
+
+        let interval = self.interval_mut();
+        interval.until = anchor.revision;
+        interval.surplus = Some(surplus);
+        if interval.lacks_writes() {
+            self.note_missed_writes(revision);
+        }
+
+        self.absorb(revision);
+        if !is_anchor_outdated {
             self.revision = revision;
         }
+
         self.next_anchor += 1;
         let after = self.revision.max(anchor.revision);
         self.intervals.push(Interval { after, until: OPEN_END, is_anchored: true, ..Interval::default() });
-        if anchor.put.is_none() && anchor.index < self.index {
-            // The log starts after the database ends.
-            let first = std::mem::replace(&mut self.index, anchor.index);
-            self.skip_to(first);
+
+        // The log starts after the database ends, so the entries in between are lost.
+        if is_consistent_index && anchor.index < self.index {
+            let before_log = self.index;
+            self.index = anchor.index;
+            self.skip_to(before_log);
         }
     }
 
     /// Takes over the stored records up to `revision`.
     fn absorb(&mut self, revision: i64) {
         let records = &self.evidence.database.history.records;
-        while let Some(Record { key, put, revision: at, .. }) = records.get(self.next_record)
-            && at.main <= revision
+        while let Some(record) = records.get(self.next_record)
+            && record.revision.main <= revision
         {
-            let state =
-                Some(State { revision: at.main, put: *put, origin: Origin::Record(self.next_record) });
-            self.next_record += 1;
-            if !key.is_empty() {
-                let is_unexplained = self.current(key).is_none_or(|known| known.revision < at.main);
-                let interval = self.interval();
-                interval.has_unexplained_record |= is_unexplained && interval.guessed_writes > 0;
-
-                match put {
-                    Some(put) => self.note_put(key, put.lease),
-                    None => drop(self.undeleted.remove(key)),
-                }
-                self.keys.insert(key.clone(), Key { current: state, result: state });
+            // The record by which a restore raises the revision has no key.
+            if !record.key.is_empty() {
+                self.absorb_record(record, Origin::Record(self.next_record));
             }
+            self.next_record += 1;
         }
+    }
+
+    fn absorb_record(&mut self, record: &Record, origin: Origin) {
+        let revision = record.revision.main;
+        let is_unexplained = self.current(&record.key).is_none_or(|known| known.revision < revision);
+        if is_unexplained && self.interval().guessed_writes > 0 {
+            self.interval_mut().has_unexplained_record = true;
+        }
+
+        match record.put {
+            Some(put) => self.note_put(&record.key, put.lease),
+            None => drop(self.undeleted.remove(&record.key)),
+        }
+        let state = Some(State { revision, put: record.put, origin });
+        self.keys.insert(record.key.clone(), Key { current: state, result: state });
     }
 
     fn note_put(&mut self, key: &Bytes, lease: i64) {
@@ -297,6 +394,8 @@ impl<'a> Model<'a> {
 
     fn finish(mut self) -> Inference {
         self.absorb(OPEN_END);
+        assert_eq!(self.next_record, self.evidence.database.history.records.len(), "every record must count");
+
         let newest = self.evidence.database.last_revision();
         let Self { keys, intervals, revision, unlogged_until, unapplied_until, rebuilt_entries, .. } = self;
         Inference {

@@ -23,8 +23,11 @@ impl Log {
         // Two Raft logs that share an entry also share all entries before it.
         let last_shared = copy.entries.keys().copied().rfind(|index| self.shares_entry(&copy, *index));
         let last = self.last().index;
-        let continues_log =
-            self.commit <= last.max(copy.commit) && (last < first || last_shared == Some(last));
+        let has_diverged = last >= first && last_shared != Some(last);
+        let has_moved_on = self.commit > last.max(copy.commit);
+        let continues_log = !has_diverged && !has_moved_on;
+
+        // Otherwise the copy is usable as far as it is shared, or was committed before the truncation.
         let intact_until = copy.intact_until.unwrap_or(u64::MAX);
         let usable_until = if continues_log {
             u64::MAX
@@ -42,9 +45,10 @@ impl Log {
         }
 
         if continues_log {
-            let is_segment_missing = !self.has_segments();
-            let missing = is_segment_missing.then_some("only an earlier copy of the last WAL segment exists");
-            self.doubtful_end = self.doubtful_end.or(copy.doubtful_end).or(missing);
+            self.doubtful_end = self.doubtful_end.or(copy.doubtful_end);
+            if self.doubtful_end.is_none() && !self.has_segments() {
+                self.doubtful_end = Some("only an earlier copy of the last WAL segment exists");
+            }
         }
 
         if self.take_entries(copy, usable_until) {

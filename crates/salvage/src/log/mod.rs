@@ -14,7 +14,7 @@ use wal::{SegmentName, WalSnapshot};
 use crate::Error;
 use crate::frames::{self, Found};
 use crate::reader::Reader;
-use crate::report::{Code, Finding, Report, Severity};
+use crate::report::{Code, Finding, Report};
 pub use broken::BROKEN_SUFFIX;
 
 /// The most that is read of one segment. Segments are cut at 64 MB.
@@ -55,6 +55,34 @@ pub struct Log {
     intact_until: Option<u64>,
 }
 
+/// The damage that was found in the segments, in words for the report.
+#[derive(Default)]
+struct Damage {
+    unreadable: Vec<String>,
+    corrected: Vec<String>,
+    has_uncertain_correction: bool,
+}
+
+impl Damage {
+    fn report(self, report: &mut Report) {
+        if !self.corrected.is_empty() {
+            let what = "a flipped bit was corrected with the record's checksum";
+            let places = first_few(&self.corrected);
+            report.add(if self.has_uncertain_correction {
+                Finding::doubt(
+                    Code::WalDamaged,
+                    format!("{what}, which can be wrong for a long record: {places}"),
+                )
+            } else {
+                Finding::note(Code::WalDamaged, format!("{what}: {places}"))
+            });
+        }
+        if !self.unreadable.is_empty() {
+            report.add(Finding::note(Code::WalDamaged, first_few(&self.unreadable)));
+        }
+    }
+}
+
 impl Log {
     /// Reads the segments, which must be in ascending order.
     pub fn read(segments: Vec<(SegmentName, Reader)>, report: &mut Report) -> Self {
@@ -63,69 +91,70 @@ impl Log {
 
     fn read_files(segments: Vec<(SegmentName, Reader)>, suffix: &str, report: &mut Report) -> Self {
         let mut log = Self::default();
-        let (mut previous, mut is_preallocated) = (None::<SegmentName>, true);
-        let (mut damage, mut corrected, mut are_corrections_certain) = (Vec::new(), Vec::new(), true);
+        let mut damage = Damage::default();
+        let mut previous: Option<SegmentName> = None;
+        let mut is_last_preallocated = true;
+
         for (name, reader) in segments {
             let file = name.file_name() + suffix;
             if previous.is_some_and(|previous| previous.sequence.wrapping_add(1) != name.sequence) {
-                damage.push(format!("the segment before {file} is missing"));
+                damage.unreadable.push(format!("the segment before {file} is missing"));
                 log.skip_damage();
             }
-            let mut bytes = reader.read(0, MAX_SEGMENT_BYTES);
-            let end = frames::scan(&mut bytes, |found| match found {
-                Found::Entry { entry, .. } if !(1..MAX_INDEX).contains(&entry.index) => log.skip_damage(),
-                // A committed entry is never replaced. This one is part of a value that holds a copy of a WAL.
-                Found::Entry { entry, .. }
-                    if log.is_after_damage && entry.index <= log.commit.min(log.last().index) => {}
-                Found::Entry { entry, is_corrected: true, .. } => {
-                    log.add(position(&entry), Stored::Corrected(Box::new(entry)));
-                }
-                Found::Entry { entry, data, crc, .. } => {
-                    let (segment, offset, len) = (log.segments.len(), data.start as u64, data.len() as u64);
-                    log.add(position(&entry), Stored::InSegment { segment, offset, len, crc });
-                }
-                Found::State(state) => log.commit = log.commit.max(state.commit.min(MAX_INDEX)),
-                Found::Snapshot(snapshot) => log.add_snapshot(snapshot),
-                Found::Corrected { offset, is_certain } => {
-                    corrected.push(format!("{file} at byte {offset}"));
-                    are_corrections_certain &= is_certain;
-                }
-                Found::Damage(bytes) => {
-                    damage.push(format!("{file} is unreadable from byte {} to {}", bytes.start, bytes.end));
-                    log.skip_damage();
-                }
-            });
-            if end == 0 || reader.len > MAX_SEGMENT_BYTES {
-                damage.push(format!("{file} is {}", if end == 0 { "empty" } else { "too long to be read" }));
-                log.skip_damage();
-            }
-            // Unreadable blocks look like the zeros after the last record.
-            if reader.has_failed() {
-                damage.push(format!("the disk failed to read parts of {file}"));
-                log.skip_damage();
-            }
-            (previous, is_preallocated) = (Some(name), end < bytes.len());
-            log.segments.push(reader);
+            is_last_preallocated = log.read_segment(&file, reader, &mut damage);
+            previous = Some(name);
         }
+
         if log.is_after_damage {
             log.doubtful_end = Some("the WAL ends in damage or in a torn write");
-        } else if !is_preallocated {
+        } else if !is_last_preallocated {
             // A member truncates a segment to its records only when it starts the next one.
             log.doubtful_end = Some("the last WAL segment is truncated, or the next one is missing");
         }
-        if !corrected.is_empty() {
-            let (severity, caveat) = match are_corrections_certain {
-                true => (Severity::Note, ""),
-                false => (Severity::Doubt, ", which can be wrong for a long record"),
-            };
-            let places = first_few(&corrected);
-            let text = format!("a flipped bit was corrected with the record's checksum{caveat}: {places}");
-            report.add(Finding::new(severity, Code::WalDamaged, text));
-        }
-        if !damage.is_empty() {
-            report.add(Finding::note(Code::WalDamaged, first_few(&damage)));
-        }
+        damage.report(report);
         log
+    }
+
+    /// Adds the records of one segment. Returns whether preallocated space follows them.
+    fn read_segment(&mut self, file: &str, reader: Reader, damage: &mut Damage) -> bool {
+        let mut bytes = reader.read(0, MAX_SEGMENT_BYTES);
+        let end = frames::scan(&mut bytes, |found| match found {
+            Found::Entry { entry, is_corrected: true, .. } => {
+                self.add(position(&entry), Stored::Corrected(Box::new(entry)));
+            }
+            Found::Entry { entry, data, crc, .. } => {
+                let segment = self.segments.len();
+                let stored =
+                    Stored::InSegment { segment, offset: data.start as u64, len: data.len() as u64, crc };
+                self.add(position(&entry), stored);
+            }
+            Found::State(state) => self.commit = self.commit.max(state.commit.min(MAX_INDEX)),
+            Found::Snapshot(snapshot) => self.add_snapshot(snapshot),
+            Found::Corrected { offset, is_certain } => {
+                damage.corrected.push(format!("{file} at byte {offset}"));
+                damage.has_uncertain_correction |= !is_certain;
+            }
+            Found::Damage(bytes) => {
+                damage
+                    .unreadable
+                    .push(format!("{file} is unreadable from byte {} to {}", bytes.start, bytes.end));
+                self.skip_damage();
+            }
+        });
+
+        if end == 0 || reader.len > MAX_SEGMENT_BYTES {
+            let problem = if end == 0 { "empty" } else { "too long to be read" };
+            damage.unreadable.push(format!("{file} is {problem}"));
+            self.skip_damage();
+        }
+        // Unreadable blocks look like the zeros after the last record.
+        if reader.has_failed() {
+            damage.unreadable.push(format!("the disk failed to read parts of {file}"));
+            self.skip_damage();
+        }
+
+        self.segments.push(reader);
+        end < bytes.len()
     }
 
     fn skip_damage(&mut self) {
@@ -136,13 +165,23 @@ impl Log {
     }
 
     fn add(&mut self, new: LogPosition, stored: Stored) {
-        while self.entries.last_key_value().is_some_and(|(index, _)| *index >= new.index) {
+        if !(1..MAX_INDEX).contains(&new.index) {
+            return self.skip_damage();
+        }
+        // A committed entry is never replaced. This one is part of a value that holds a copy of a WAL.
+        if self.is_after_damage && new.index <= self.commit.min(self.last().index) {
+            return;
+        }
+
+        while self.last().index >= new.index {
             self.entries.pop_last();
         }
+
         let last = self.last();
-        if std::mem::take(&mut self.is_after_damage) && last.term != new.term && last.index > self.commit {
+        if self.is_after_damage && last.term != new.term && last.index > self.commit {
             self.maybe_replaced.push(self.commit + 1..=last.index);
         }
+        self.is_after_damage = false;
         self.entries.insert(new.index, (new.term, stored));
     }
 
@@ -191,6 +230,7 @@ impl Log {
 
     /// Returns the entries after `applied` that are missing, although they are committed or precede a readable entry.
     pub fn missing_after(&self, applied: u64) -> Vec<RangeInclusive<u64>> {
+        assert!(self.commit <= MAX_INDEX, "every source of the commit index must limit it");
         let mut next = applied.saturating_add(1);
         let mut missing = Vec::new();
         for index in self.entries.range(next..).map(|(index, _)| *index).chain([self.commit + 1]) {
@@ -208,15 +248,16 @@ impl Log {
         self.commit = self.commit.max(index);
     }
 
+    /// Reads an entry again. Fails if the segment no longer has the same bytes.
     pub fn entry(&self, index: u64) -> Result<Entry, Error> {
         match self.entries.get(&index).ok_or(Error::Unstable)? {
             (_, Stored::Corrected(entry)) => Ok(Entry::clone(entry)),
             (_, Stored::InSegment { segment, offset, len, crc }) => {
                 let data = self.segments[*segment].read(*offset, *len);
-                wal::format::decode_entry(&data)
-                    .ok()
-                    .filter(|_| crc32c::crc32c(&data) == *crc)
-                    .ok_or(Error::Unstable)
+                if crc32c::crc32c(&data) != *crc {
+                    return Err(Error::Unstable);
+                }
+                wal::format::decode_entry(&data).map_err(|_| Error::Unstable)
             }
         }
     }
@@ -243,6 +284,7 @@ mod tests {
     use wal::format::Encoder;
 
     use super::*;
+    use crate::report::Severity;
 
     /// A read-only file of which all bytes from `bad_from` on are unreadable.
     struct Failing {
