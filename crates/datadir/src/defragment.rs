@@ -51,7 +51,8 @@ pub(crate) fn defragment_at_start(
     path: &Path,
     threshold_bytes: u64,
 ) -> Result<(), backend::Error> {
-    let (total, used) = (backend.size_bytes(), backend.size_in_use_bytes());
+    let total = backend.size_bytes();
+    let used = backend.size_in_use_bytes();
     if total.saturating_sub(used) >= threshold_bytes {
         return defragment(backend, path);
     }

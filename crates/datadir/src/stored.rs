@@ -78,8 +78,10 @@ impl<'a> Stored<'a> {
         let last_index = self.backend.as_ref()?.consistent_position().index;
         let metadata = wal::find_metadata(self.disk, &self.options.wal_dir()).ok()??;
         let ids = wal::format::decode_metadata(&metadata).ok()?;
-
-        (last_index > MAX_INITIAL_INDEX).then(|| History {
+        if last_index <= MAX_INITIAL_INDEX {
+            return None;
+        }
+        Some(History {
             own: ids.member,
             cluster: self.cluster_in_database(ids.cluster, &Snapshot::default()),
             releases: Releases::Unknown,
@@ -102,7 +104,8 @@ impl<'a> Stored<'a> {
         };
         let applied = self.backend.as_ref().map(Backend::consistent_position).unwrap_or_default();
         let commit = log.hard_state.commit.max(applied.index);
-        let committed = &log.entries[..log.entries.partition_point(|entry| entry.index <= commit)];
+        let (committed, uncommitted) =
+            log.entries.split_at(log.entries.partition_point(|entry| entry.index <= commit));
 
         let last_index = record.position.index + log.entries.len() as u64;
         let is_restored = record.position.term == 1 && log.entries.is_empty();
@@ -125,7 +128,7 @@ impl<'a> Stored<'a> {
             let _ = cluster.apply(&change);
         }
         // An entry that a sole voter has stored is committed, whatever its stored commit index says.
-        for change in log.entries[committed.len()..].iter().filter_map(conf_change) {
+        for change in uncommitted.iter().filter_map(conf_change) {
             if cluster.voters().map(|voter| voter.id).eq([ids.member]) {
                 let _ = cluster.apply(&change);
             }
@@ -134,20 +137,24 @@ impl<'a> Stored<'a> {
         // etcd 3.5 and later store the Raft term in the database. If the term is missing and the directory was not
         // just restored, an older release wrote the database.
         let predates_terms = applied.term == 0 && !is_restored;
-        let releases = match committed.iter().filter_map(is_newer_publication).max() {
-            Some(true) => Releases::Upgraded,
-            Some(false) => Releases::Upstream,
-            None if predates_terms => Releases::Upstream,
-            None => Releases::Unknown,
+        let shown_by_entries: Vec<Releases> = committed.iter().filter_map(publisher).collect();
+        let releases = if shown_by_entries.contains(&Releases::Upgraded) {
+            Releases::Upgraded
+        } else if shown_by_entries.contains(&Releases::Upstream) || predates_terms {
+            Releases::Upstream
+        } else {
+            Releases::Unknown
         };
 
         // The first elected leader has term 2.
         let is_new =
             log.entries.last().is_some_and(|entry| entry.term == 1) && cluster.member(ids.member).is_some();
-        let state = match may_be_unused {
-            true if is_restored => State::Restored,
-            true if is_new => State::New,
-            _ => State::Continued,
+        let state = if may_be_unused && is_restored {
+            State::Restored
+        } else if may_be_unused && is_new {
+            State::New
+        } else {
+            State::Continued
         };
         Some(History { own: ids.member, cluster, releases, state, last_index })
     }
@@ -167,12 +174,18 @@ impl History {
     }
 }
 
-/// Returns `Some(true)` if the entry publishes a member's attributes and was written by retcd or by etcd 3.6 or newer.
-/// Returns `Some(false)` if etcd 3.5 or older wrote it, and `None` for any other kind of entry.
-fn is_newer_publication(entry: &Entry) -> Option<bool> {
-    let data = (entry.kind == EntryKind::Normal).then(|| entry.data.clone())?;
-    membership::decode_entry(data.clone()).ok()??.cluster_member_attr_set?;
-    Some(!is_from_upstream(&data))
+/// Returns which kind of release wrote the entry, if it publishes a member's attributes.
+fn publisher(entry: &Entry) -> Option<Releases> {
+    if entry.kind != EntryKind::Normal {
+        return None;
+    }
+
+    match membership::decode_entry(entry.data.clone()) {
+        Ok(Some(request)) if request.cluster_member_attr_set.is_some() => {
+            Some(if is_from_upstream(&entry.data) { Releases::Upstream } else { Releases::Upgraded })
+        }
+        Ok(_) | Err(_) => None,
+    }
 }
 
 /// Whether the data of an entry is a v2 request written by upstream etcd. etcd encodes the `dir` field even if it is

@@ -111,6 +111,8 @@ pub enum Reason {
 /// keep empty and outdated peers from forming a cluster without it.
 pub fn decide(directory: &Directory, survey: &Survey) -> Verdict {
     let facts = Facts { directory, survey };
+
+    // Each row is `None` unless it applies.
     let mut rows = vec![facts.directory_in_use()];
     rows.extend(match directory.state {
         State::Forced => vec![facts.not_lost()],
@@ -130,7 +132,7 @@ pub fn decide(directory: &Directory, survey: &Survey) -> Verdict {
         ],
         State::Restored => vec![
             facts.cluster_running(),
-            facts.other_data().filter(|_| !facts.has_origin_of_quorum()).map(Verdict::Wait),
+            if facts.has_origin_of_quorum() { None } else { facts.other_data().map(Verdict::Wait) },
             facts.other_cluster().map(Verdict::Wait),
         ],
         State::Continued => vec![facts.other_cluster().map(Verdict::Refuse), facts.left_out()],
@@ -180,15 +182,18 @@ impl Facts<'_> {
 
     /// The voters are those that the peers report, because they may have changed while this member was down.
     fn not_lost(&self) -> Option<Verdict> {
-        self.survey.answers.iter().filter(|peer| self.lists_own_address(peer)).find_map(|reporter| {
-            let voters = reporter.cluster.members.iter().filter(|member| !member.is_learner);
+        for reporter in self.survey.answers.iter().filter(|peer| self.lists_own_address(peer)) {
+            let voters: Vec<_> =
+                reporter.cluster.members.iter().filter(|member| !member.is_learner).collect();
             let is_running_voter = |peer: &Answer| {
-                self.lists_own_address(peer) && voters.clone().any(|voter| voter.peer_urls == peer.urls)
+                self.lists_own_address(peer) && voters.iter().any(|voter| voter.peer_urls == peer.urls)
             };
 
-            let has_quorum = quorum::is_reached(self.count(is_running_voter), voters.clone().count());
-            self.objection(Reason::NotLost, is_running_voter).filter(|_| has_quorum).map(Verdict::Refuse)
-        })
+            if quorum::is_reached(self.count(is_running_voter), voters.len()) {
+                return refuse(Reason::NotLost, self.witnesses(is_running_voter));
+            }
+        }
+        None
     }
 
     fn called_while_empty(&self) -> Option<Verdict> {
@@ -211,10 +216,11 @@ impl Facts<'_> {
     }
 
     fn restored_alone(&self) -> Option<Verdict> {
-        let directory = self.directory;
-        let own = directory
-            .own()
-            .filter(|own| directory.configured_elsewhere().next().is_some() && !directory.advertises(own))?;
+        let own = self.directory.own()?;
+        let names_other_members = self.directory.configured_elsewhere().next().is_some();
+        if !names_other_members || self.directory.advertises(own) {
+            return None;
+        }
         refuse(Reason::RestoredAlone, own.peer_urls.join(","))
     }
 
@@ -247,13 +253,8 @@ impl Facts<'_> {
         let has_data = |peer: &&Answer| {
             self.lists_own_address(peer) || peer.origin.is_some_and(|origin| origin != Origin::EMPTY)
         };
-        let peer = self
-            .survey
-            .answers
-            .iter()
-            .filter(|peer| !self.is_in_cluster(peer))
-            .filter(lists_address)
-            .find(has_data)?;
+        let strangers = self.survey.answers.iter().filter(|peer| !self.is_in_cluster(peer));
+        let peer = strangers.filter(lists_address).find(has_data)?;
         refuse(Reason::AddressInUse(peer.cluster.id), peer.urls.join(","))
     }
 
@@ -263,8 +264,10 @@ impl Facts<'_> {
         let peers = self.survey.answers.iter().filter(|peer| self.has_other_origin(peer));
 
         let witnesses: Vec<String> = peers.filter_map(describe).collect();
-        (!witnesses.is_empty())
-            .then(|| Objection { reason: Reason::OtherData, witnesses: witnesses.join(", ") })
+        if witnesses.is_empty() {
+            return None;
+        }
+        Some(Objection { reason: Reason::OtherData, witnesses: witnesses.join(", ") })
     }
 
     fn other_cluster(&self) -> Option<Objection> {
@@ -279,9 +282,10 @@ impl Facts<'_> {
         let is_only_restored =
             self.survey.is_complete && self.count(|peer| self.has_never_seen_run(peer)) == 0;
 
-        match is_only_restored || self.is_quorum(self.count(|peer| self.has_seen_run(peer))) {
-            true => Some(Verdict::Refuse(objection)),
-            false => Some(Verdict::Wait(objection)),
+        if is_only_restored || self.is_quorum(self.count(|peer| self.has_seen_run(peer))) {
+            Some(Verdict::Refuse(objection))
+        } else {
+            Some(Verdict::Wait(objection))
         }
     }
 
@@ -301,8 +305,10 @@ impl Facts<'_> {
         let is_suspect = self.survey.seemed_left_out
             || self.is_quorum(self.count(suggests))
             || self.count(|peer| self.has_other_origin(peer)) > 0;
-        let objection = Objection { reason: Reason::LeftOut, witnesses: self.witnesses(suggests) };
-        (is_suspect && !self.is_confirmed()).then_some(Verdict::Wait(objection))
+        if !is_suspect || self.is_confirmed() {
+            return None;
+        }
+        Some(Verdict::Wait(Objection { reason: Reason::LeftOut, witnesses: self.witnesses(suggests) }))
     }
 
     fn unconfirmed(&self) -> Option<Verdict> {
@@ -327,13 +333,16 @@ impl Facts<'_> {
     /// Returns whether this member and the peers that share its history are a quorum.
     fn is_confirmed(&self) -> bool {
         let state = self.directory.state;
-        let confirms = |peer: &Answer| match state {
-            _ if self.has_other_origin(peer) => false,
-            State::Restored => {
+        let confirms = |peer: &Answer| {
+            if self.has_other_origin(peer) {
+                false
+            } else if state == State::Restored {
                 self.has_never_seen_run(peer) && (peer.is_retcd || peer.steady_for >= REPLAY_PERIOD)
+            } else if self.has_run() {
+                self.has_seen_run(peer)
+            } else {
+                self.is_in_cluster(peer)
             }
-            _ if self.has_run() => self.has_seen_run(peer),
-            _ => self.is_in_cluster(peer),
         };
 
         // A single peer can stop a new or restored member, so each one must have had its turn.
@@ -393,7 +402,10 @@ impl Facts<'_> {
 
     /// Returns an objection if `applies` holds for any peer.
     fn objection(&self, reason: Reason, applies: impl Fn(&Answer) -> bool) -> Option<Objection> {
-        (self.count(&applies) > 0).then(|| Objection { reason, witnesses: self.witnesses(applies) })
+        if self.count(&applies) == 0 {
+            return None;
+        }
+        Some(Objection { reason, witnesses: self.witnesses(applies) })
     }
 }
 

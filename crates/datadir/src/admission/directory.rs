@@ -222,7 +222,11 @@ impl Directory {
     /// Returns the member whose directory this is, if the settings have neither its name nor one of its peer URLs. A copy
     /// of a single member is harmless, because no peer could confuse it with the original.
     pub(super) fn other_owner(&self) -> Option<&Member> {
-        let owner = self.own().filter(|_| self.members.len() > 1 && self.state != State::Forced)?;
+        if self.members.len() <= 1 || self.state == State::Forced {
+            return None;
+        }
+
+        let owner = self.own()?;
         let is_renamed = !owner.attributes.name.is_empty() && owner.attributes.name != self.name;
         (is_renamed && !self.advertises(owner)).then_some(owner)
     }

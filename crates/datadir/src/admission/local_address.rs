@@ -12,8 +12,8 @@ pub(super) fn listens_at(listeners: &[Listener], url: &str) -> bool {
     let addresses = PeerUrl::parse(url).ok().and_then(|url| url.authority().to_socket_addrs().ok());
     let addresses: Vec<SocketAddr> = addresses.into_iter().flatten().collect();
     let reaches = |bound: SocketAddr, address: &SocketAddr| {
-        address.port() == bound.port()
-            && (address.ip() == bound.ip() || bound.ip().is_unspecified() && is_local(address))
+        let covers_host = || bound.ip().is_unspecified() && is_local(address);
+        address.port() == bound.port() && (address.ip() == bound.ip() || covers_host())
     };
     listeners.iter().any(|listener| match &listener.socket {
         Socket::Tcp(socket) => {

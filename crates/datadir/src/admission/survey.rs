@@ -104,7 +104,8 @@ pub async fn await_peers(
         };
         poller.survey.seemed_left_out |= objection.reason == Reason::LeftOut;
 
-        if std::mem::replace(&mut last_reason, objection.reason) != objection.reason {
+        if objection.reason != last_reason {
+            last_reason = objection.reason;
             next_warning = next_warning.min(Instant::now() + FIRST_WARNING_DELAY);
         }
         if Instant::now() >= next_warning {
@@ -258,6 +259,7 @@ impl<'a> Poller<'a> {
             || self.started.elapsed() >= self.directory.election_timeout;
     }
 
+    /// Stores a reply, and notes for how long the peer has said the same about this member.
     fn record(&mut self, mut reply: Reply) {
         let gist = |answer: &Answer| (answer.cluster.id, answer.has_seen_run(self.directory.id));
         if let Ok(answer) = &mut reply.result

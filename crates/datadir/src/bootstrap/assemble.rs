@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use apply::{Applier, Quota, Shared};
-use backend::Backend;
+use backend::{Backend, View};
 use env::Disk;
 use gotext::size;
 use lease::Lessor;
 use member::{LogState, LogWindow, Member};
-use membership::ConfChange;
+use membership::{Cluster, ConfChange};
 use mvcc::Store;
 use prost::Message;
 use types::{ClusterId, Entry, EntryKind, LogPosition, MemberId};
@@ -16,7 +16,7 @@ use wal::Wal;
 
 use super::first_start::check_learners;
 use super::index_threads::IndexThreads;
-use super::{Error, OpenLog, Options, Settings, load_progress};
+use super::{Error, OpenLog, Options, RaftMemory, Settings, load_progress};
 use crate::log;
 
 /// The parts of a member, ready to be moved to their threads.
@@ -59,62 +59,15 @@ pub(super) fn assemble(
     if matches!(options.tokens, auth::tokens::TokenOptions::Simple { .. }) {
         log::warn!("simple token is not cryptographically signed");
     }
-    let (store, restored) = crate::eager_purge::during(|| {
-        Store::open_in_parallel(
-            backend.clone(),
-            Arc::new(IndexThreads { cores }),
-            &mut load_progress::logger(),
-        )
-    })?;
-    // Loading the store has read every page of the memory-mapped database. Release those pages to reduce resident
-    // memory, because few of them are needed again soon.
-    backend.release_resident();
-    log::info!("kvstore restored", "current-rev" => store.current_revision());
+    let (store, restored) = open_store(&backend, cores)?;
     log_quota(options.quota);
-    let store = Arc::new(store);
 
-    let mut lessor = Lessor::new(options.lease_options());
-    let view = backend.view();
-    let lost = lessor.restore(apply::restore::leases(&view)?, restored.attachments);
-    if lost > 0 {
-        log::warn!("found keys attached to leases that do not exist; keeping them without a lease", "count" => lost as i64);
-    }
-    let alarms = apply::restore::alarms(&view)?;
-    let cluster = if log.is_behind_database {
-        apply::restore::cluster_after(&view, log.cluster_id, options.max_learners, &log.snapshot, &[])?
-    } else {
-        apply::restore::cluster(&view, log.cluster_id, options.max_learners, &log.snapshot.data)?
-    };
-    check_learners(options, cluster.members())?;
-    let server = options.compat.server_version();
-    if let Some(version) = cluster.version_too_new_for(log.member_id, server) {
-        return Err(Error::ServerTooOld { server, cluster: version });
-    }
-    if let Some(version) = cluster.version() {
-        let text = format!("{}.{}", version.major, version.minor);
-        log::info!("set cluster version from store", "cluster-version" => text);
-    }
-    let members = match cluster.members().cloned().collect::<Vec<_>>() {
-        stored if stored.is_empty() => added(&log.entries),
-        stored => stored,
-    };
-    let decided = cluster.version().map(|version| format!("{}.{}", version.major, version.minor));
-    log::info!(
-        "starting etcd server",
-        "local-member-id" => log.member_id,
-        "local-server-version" => server.to_string(),
-        "cluster-version" => decided.unwrap_or_else(|| "to_be_decided".to_owned())
-    );
-    backend::schema::validate(&view, options.compat)?;
-    let mut users = apply::restore::auth(&view)?;
-    drop(view);
-    if let Some(record) = users.begin() {
-        let changes = vec![apply::auth_change(record)];
-        backend.append(backend::WriteSet { changes, ..backend::WriteSet::default() });
+    let shared = Arc::new(restore_shared(&backend, options, &log, restored.attachments)?);
+    let mut members: Vec<_> = shared.cluster().members().cloned().collect();
+    if members.is_empty() {
+        members = added(&log.entries);
     }
 
-    let shared = Shared::new(cluster, alarms, lessor).with_auth(users, options.tokens.build()?);
-    let shared = Arc::new(shared);
     let mut applier = Applier::new(
         apply::Options {
             member: log.member_id,
@@ -139,13 +92,7 @@ pub(super) fn assemble(
         stored if can_skip && !stored.voters.is_empty() => (consistent, stored),
         _ => (log.snapshot.position.index, log.conf_state),
     };
-    let mut config = member::Config {
-        election_ticks: options.election_ticks as usize,
-        pre_vote: options.pre_vote,
-        applied,
-        log: Some(Arc::new(log_raft_record)),
-        ..member::Config::new(log.member_id.0)
-    };
+
     let mut state = LogState {
         entries: log.entries,
         hard_state: log.hard_state,
@@ -156,13 +103,8 @@ pub(super) fn assemble(
         log.trimmer.discard_through(applied);
     }
     log.trimmer.finish(&mut state);
-    let step = options.catch_up_entries.clamp(1, 1000);
-    let mut window = LogWindow::new(options.catch_up_entries, step);
-    if let Some(memory) = memory {
-        config.max_inflight = config.max_inflight.min(memory.max_inflight);
-        window = window.limited_to(memory.log_bytes as u64, memory.catch_up_bytes as u64);
-    }
-    let member = Member::new(config, state, options.seed, window)?;
+    let member = start_raft(options, memory, log.member_id, state, applied)?;
+
     Ok(Parts {
         member_id: log.member_id,
         cluster_id: log.cluster_id,
@@ -180,6 +122,98 @@ pub(super) fn assemble(
             .resume_compaction
             .map(|job| job.with_batch(options.compaction_batch_limit)),
     })
+}
+
+/// Loads the key-value store, and builds its key index on `cores` threads.
+fn open_store(backend: &Backend, cores: usize) -> Result<(Arc<Store>, mvcc::Restored), Error> {
+    let threads = Arc::new(IndexThreads { cores });
+    let (store, restored) = crate::eager_purge::during(|| {
+        Store::open_in_parallel(backend.clone(), threads, &mut load_progress::logger())
+    })?;
+
+    // Loading the store has read every page of the memory-mapped database. Release those pages to reduce resident
+    // memory, because few of them are needed again soon.
+    backend.release_resident();
+    log::info!("kvstore restored", "current-rev" => store.current_revision());
+    Ok((Arc::new(store), restored))
+}
+
+/// Loads the leases, alarms, members and users. `attachments` are the keys that have a lease.
+fn restore_shared(
+    backend: &Backend,
+    options: &Options,
+    log: &OpenLog,
+    attachments: Vec<(bytes::Bytes, types::LeaseId)>,
+) -> Result<Shared, Error> {
+    let view = backend.view();
+    let mut lessor = Lessor::new(options.lease_options());
+    let lost = lessor.restore(apply::restore::leases(&view)?, attachments);
+    if lost > 0 {
+        log::warn!("found keys attached to leases that do not exist; keeping them without a lease", "count" => lost as i64);
+    }
+
+    let alarms = apply::restore::alarms(&view)?;
+    let cluster = restore_cluster(&view, options, log)?;
+    backend::schema::validate(&view, options.compat)?;
+    let mut users = apply::restore::auth(&view)?;
+    drop(view);
+
+    if let Some(record) = users.begin() {
+        let changes = vec![apply::auth_change(record)];
+        backend.append(backend::WriteSet { changes, ..backend::WriteSet::default() });
+    }
+    Ok(Shared::new(cluster, alarms, lessor).with_auth(users, options.tokens.build()?))
+}
+
+/// Loads the members and the cluster version, and checks that this member may run in that cluster.
+fn restore_cluster(view: &View, options: &Options, log: &OpenLog) -> Result<Cluster, Error> {
+    let cluster = if log.is_behind_database {
+        apply::restore::cluster_after(view, log.cluster_id, options.max_learners, &log.snapshot, &[])?
+    } else {
+        apply::restore::cluster(view, log.cluster_id, options.max_learners, &log.snapshot.data)?
+    };
+    check_learners(options, cluster.members())?;
+    let server = options.compat.server_version();
+    if let Some(version) = cluster.version_too_new_for(log.member_id, server) {
+        return Err(Error::ServerTooOld { server, cluster: version });
+    }
+
+    let version = cluster.version().map(|version| format!("{}.{}", version.major, version.minor));
+    if let Some(version) = &version {
+        log::info!("set cluster version from store", "cluster-version" => version);
+    }
+    log::info!(
+        "starting etcd server",
+        "local-member-id" => log.member_id,
+        "local-server-version" => server.to_string(),
+        "cluster-version" => version.unwrap_or_else(|| "to_be_decided".to_owned())
+    );
+    Ok(cluster)
+}
+
+/// Creates the Raft state machine, which continues after the entry `applied`.
+fn start_raft(
+    options: &Options,
+    memory: Option<RaftMemory>,
+    id: MemberId,
+    state: LogState,
+    applied: u64,
+) -> Result<Member, Error> {
+    let mut config = member::Config {
+        election_ticks: options.election_ticks as usize,
+        pre_vote: options.pre_vote,
+        applied,
+        log: Some(Arc::new(log_raft_record)),
+        ..member::Config::new(id.0)
+    };
+
+    let step = options.catch_up_entries.clamp(1, 1000);
+    let mut window = LogWindow::new(options.catch_up_entries, step);
+    if let Some(memory) = memory {
+        config.max_inflight = config.max_inflight.min(memory.max_inflight);
+        window = window.limited_to(memory.log_bytes as u64, memory.catch_up_bytes as u64);
+    }
+    Ok(Member::new(config, state, options.seed, window)?)
 }
 
 /// Returns whether `etcdutl auth` may have changed the database since `snapshot`. Another member would not reach this
@@ -215,7 +249,8 @@ fn log_quota(quota: Quota) {
     let bytes = quota.reported_bytes();
     let text = size(u64::try_from(bytes).unwrap_or_default());
     let is_default = bytes == Quota::from_flag(0).reported_bytes();
-    let (name, size_field) = (("quota-name", "v3-applier".into()), ("quota-size-bytes", bytes.into()));
+    let name = ("quota-name", "v3-applier".into());
+    let size_field = ("quota-size-bytes", bytes.into());
     match bytes {
         ..0 => log::info("disabled backend quota", &[name, size_field]),
         _ if is_default => {

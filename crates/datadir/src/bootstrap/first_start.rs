@@ -86,12 +86,10 @@ pub(super) fn check_learners<'m>(
     options: &Options,
     members: impl Iterator<Item = &'m membership::Member>,
 ) -> Result<(), Error> {
-    match members.filter(|member| member.is_learner).count() {
-        learners if learners > options.max_learners => {
-            Err(Error::TooManyLearners(membership::ChangeError::TooManyLearners))
-        }
-        _ => Ok(()),
+    if members.filter(|member| member.is_learner).count() > options.max_learners {
+        return Err(Error::TooManyLearners(membership::ChangeError::TooManyLearners));
     }
+    Ok(())
 }
 
 /// Creates the empty WAL of a joining member, which receives all entries from the leader.
@@ -103,7 +101,9 @@ pub(super) fn create_empty_log(
 ) -> Result<OpenLog, Error> {
     let own = joined.members.iter().find(|member| member.attributes.name == options.name);
     let own = own.ok_or_else(|| membership::BootstrapError::NoLocalName(options.name.clone()))?;
-    let (member_id, cluster_id) = (own.id, joined.cluster_id);
+    let member_id = own.id;
+    let cluster_id = joined.cluster_id;
+
     let metadata = wal::format::encode_metadata(&wal::Metadata { member: member_id, cluster: cluster_id });
     let wal = Wal::create(disk, wal_dir, &metadata, wal_options(options))?;
     log::info!("starting local member", "local-member-id" => member_id, "cluster-id" => cluster_id);

@@ -94,11 +94,13 @@ fn load(
     existing: Option<&Existing>,
     on_lock_wait: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Parts, Error> {
-    let (snap_dir, wal_dir) = (options.snap_dir(), options.wal_dir());
+    let snap_dir = options.snap_dir();
+    let wal_dir = options.wal_dir();
     make_dir(&*disk, &options.data_dir)?;
     check_writable(&*disk, &options.data_dir)?;
     make_dir(&*disk, &options.member_dir())?;
     make_dir(&*disk, &snap_dir)?;
+
     let restart = wal::exists(&*disk, &wal_dir)?;
     let db_path = snap_dir.join("db");
     repair::finish_interrupted(&*disk, &snap_dir).map_err(io_error("finish the repair of", &db_path))?;
@@ -142,11 +144,13 @@ fn load(
         "path" => db_path.display().to_string(),
         "took" => clock.now().saturating_sub(start)
     );
+
     let index = backend.consistent_position().index;
     log::info!("restore consistentIndex", "index" => index);
     if !restart && index > 0 {
         return Err(Error::LogMissing { wal_dir, path: db_path, index });
     }
+
     let log = match initial {
         Some(Initial::New(initial)) => create_log(disk.clone(), options, &wal_dir, &initial)?,
         Some(Initial::Join(joined)) => create_empty_log(disk.clone(), options, &wal_dir, &joined)?,
@@ -171,6 +175,10 @@ fn initial_map_bytes(quota: apply::Quota) -> u64 {
 
 /// Returns whether opening the database would create a new one.
 fn is_missing(disk: &dyn Disk, db_path: &Path) -> io::Result<bool> {
+    if !disk.exists(db_path)? {
+        return Ok(true);
+    }
+
     // A file of up to four pages without meta pages counts as one whose creation was interrupted.
     let page_bytes = u64::from(backend::Options::default().page_size);
     let is_blank = |file: Arc<dyn env::File>| {
@@ -178,7 +186,8 @@ fn is_missing(disk: &dyn Disk, db_path: &Path) -> io::Result<bool> {
         file.read_at(&mut meta_pages, 0)?;
         Ok(file.len()? <= 4 * page_bytes && meta_pages.iter().all(|byte| *byte == 0))
     };
-    Ok(!disk.exists(db_path)? || disk.open(db_path, env::OpenMode::Read).and_then(is_blank).unwrap_or(false))
+    // Opening the database reports a file that cannot be read, and may lead to its repair.
+    Ok(disk.open(db_path, env::OpenMode::Read).and_then(is_blank).unwrap_or(false))
 }
 
 /// Checks that a missing database can be rebuilt. That is possible if the WAL has no snapshot, and so starts at the

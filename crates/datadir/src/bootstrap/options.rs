@@ -123,7 +123,8 @@ impl Integrity {
 
     pub(crate) fn protection(self) -> backend::Protection {
         let mut protection = backend::Protection::default();
-        (protection.checksums, protection.recovery_points) = (self.checksums, self.self_repair);
+        protection.checksums = self.checksums;
+        protection.recovery_points = self.self_repair;
         protection
     }
 }

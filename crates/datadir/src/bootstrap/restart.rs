@@ -22,7 +22,8 @@ pub(super) fn adopt_received_db(
     db_path: &Path,
     open: &dyn Fn(&Path) -> Result<Backend, backend::Error>,
 ) -> Result<(), Error> {
-    let (snap_dir, wal_dir) = (options.snap_dir(), options.wal_dir());
+    let snap_dir = options.snap_dir();
+    let wal_dir = options.wal_dir();
     // Finding the newest snapshot reads at least one WAL segment, so skip it if there is no received database.
     let files = disk.list(&snap_dir).map_err(io_error("list", &snap_dir))?;
     if !files.iter().any(|file| file.name.ends_with(".snap.db")) {
@@ -73,15 +74,20 @@ pub(super) fn open_log(
     } else {
         load_snapshot(&*disk, snap_dir, &newest)?
     };
+
     // A forced start needs the database's entries in the WAL, because it appends to them.
     let may_be_ahead = backend.was_received_ahead_of(newest.position.index) && !options.force_new_cluster;
-    let mut trimmer = trimmer(backend, &snapshot, memory.filter(|_| !may_be_ahead))?;
+    let mut trimmer = match memory {
+        Some(memory) if !may_be_ahead => trimmer(backend, &snapshot, memory)?,
+        Some(_) | None => Trimmer::default(),
+    };
     let (locked, replayed) =
         Wal::lock_and_read(disk.clone(), wal_dir, newest.position, &mut |entries| trimmer.visit(entries))?;
     old_wal::check(&*disk, options, backend, newest.position, &replayed.entries)?;
     check_v2_keys(options.compat, &mut snapshot, &replayed.entries, backend)?;
     let metadata = wal::format::decode_metadata(&replayed.metadata)
         .map_err(|error| Error::Metadata { dir: wal_dir.to_owned(), reason: error.to_string() })?;
+
     let last = replayed.entries.last().map_or(newest.position.index, |entry| entry.index);
     let mut hard_state = replayed.hard_state;
     // The commit index is written without fsync, so it can be too low after a crash.
@@ -108,6 +114,7 @@ pub(super) fn open_log(
     // Only a restore writes such a snapshot, because the first elected leader has term 2.
     let is_restored =
         newest.position.term == 1 && last == newest.position.index && !options.force_new_cluster;
+
     let mut entries = replayed.entries;
     let mut forced = None;
     if options.force_new_cluster {
@@ -138,6 +145,7 @@ pub(super) fn open_log(
             "commit-index" => hard_state.commit
         );
     }
+
     Ok(OpenLog {
         wal: PendingWal::Existing { locked, forced },
         is_restored,
@@ -170,13 +178,12 @@ pub(crate) fn has_outdated_entry(entries: &[Entry], applied: LogPosition) -> boo
 
 /// Returns the trimmer for the WAL replay. Raft continues after the database's last entry only if the database lists
 /// the voters. Otherwise it needs all entries after the snapshot.
-fn trimmer(backend: &Backend, snapshot: &Snapshot, memory: Option<RaftMemory>) -> Result<Trimmer, Error> {
-    let Some(memory) = memory else { return Ok(Trimmer::default()) };
+fn trimmer(backend: &Backend, snapshot: &Snapshot, memory: RaftMemory) -> Result<Trimmer, Error> {
     let cluster = apply::restore::cluster(&backend.view(), ClusterId(0), usize::MAX, &snapshot.data)?;
-    Ok(match apply::members::conf_state(&cluster).voters.is_empty() {
-        true => Trimmer::default(),
-        false => Trimmer::new(backend.consistent_position().index, memory.log_bytes),
-    })
+    if apply::members::conf_state(&cluster).voters.is_empty() {
+        return Ok(Trimmer::default());
+    }
+    Ok(Trimmer::new(backend.consistent_position().index, memory.log_bytes))
 }
 
 /// Handles v2 keys, which retcd cannot serve.
@@ -226,10 +233,10 @@ fn configuration(
     let consistent = backend.consistent_position().index;
     let cluster = apply::restore::cluster(&backend.view(), metadata.cluster, max_learners, &snapshot.data)?;
     let stored = apply::members::conf_state(&cluster);
-    Ok(match stored.voters.is_empty() && stored.learners.is_empty() {
-        true => (snapshot.conf_state.clone(), None, snapshot.position.index),
-        false => (stored, Some(cluster), consistent.max(snapshot.position.index)),
-    })
+    if stored.voters.is_empty() && stored.learners.is_empty() {
+        return Ok((snapshot.conf_state.clone(), None, snapshot.position.index));
+    }
+    Ok((stored, Some(cluster), consistent.max(snapshot.position.index)))
 }
 
 /// Loads the snapshot for a WAL record. If its file is missing, builds the snapshot from the record alone.

@@ -83,6 +83,7 @@ impl Search<'_> {
         let after_barrier = barrier == Barrier::Needed;
         let request = CopyRequest { cluster, member, after_barrier, sources: Vec::new() };
 
+        // A peer that refuses, or whose copy is rejected, is not asked again. An unavailable one stays in `urls`.
         let mut urls = urls.to_vec();
         let mut refused = Vec::new();
         if urls.is_empty() {
@@ -144,13 +145,17 @@ impl Repair<'_> {
         if self.options.force_new_cluster {
             return Vec::new();
         }
+
+        // The files are damaged, so use whichever can be read.
         let id = ClusterId(0);
         let stored =
             states.iter().find_map(|state| apply::restore::cluster(state.view(), id, usize::MAX, &[]).ok());
         let logged = log.and_then(|log| {
             let mut cluster = Cluster::new(id, usize::MAX);
-            cluster.correct(&log.snapshot, &log.entries).ok().map(|_| cluster)
+            cluster.correct(&log.snapshot, &log.entries).ok()?;
+            Some(cluster)
         });
+
         let members: Vec<&Member> = stored.iter().chain(&logged).flat_map(Cluster::members).collect();
         let others = members.iter().filter(|member| member.id != own);
         let mut urls: BTreeSet<String> = others.flat_map(|member| member.peer_urls.clone()).collect();

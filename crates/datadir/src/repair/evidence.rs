@@ -74,7 +74,8 @@ impl DatabaseFile {
 /// Returns the state that [`Evidence::database`] describes. A database that has never held anything shows nothing.
 pub(super) fn newest_readable(states: &[StoredState]) -> Option<&StoredState> {
     let (state, position) = states.iter().find_map(|state| Some((state, state.position().ok()?)))?;
-    (position.index > 0 || state.revision().ok() != Some(1)).then_some(state)
+    let is_unused = position.index == 0 && matches!(state.revision(), Ok(1));
+    if is_unused { None } else { Some(state) }
 }
 
 impl Evidence {
@@ -91,10 +92,14 @@ impl Evidence {
 
         let has_lost_entries =
             !repair.is_overridden() && Marker::load(disk, &member_dir) == Some(Marker::LostEntries);
-        let log =
-            OwnLog::read(disk, repair.options)?.filter(|log| !has_lost_entries && !log.is_behind(states));
-        let last_commit = states.first().filter(|_| file == DatabaseFile::Present);
-        let applied = last_commit.and_then(|state| state.position().ok());
+        let wal = match OwnLog::read(disk, repair.options)? {
+            Some(log) if !has_lost_entries && !log.is_behind(states) => WalState::Readable(Box::new(log)),
+            Some(_) | None => WalState::Damaged,
+        };
+        let applied = match (file, states.first()) {
+            (DatabaseFile::Present, Some(last_commit)) => last_commit.position().ok(),
+            _ => None,
+        };
         let snap_files = wal::snap::list(disk, &repair.options.snap_dir())?;
 
         let has_unused_restore = match old_wal::has_unused_restore(disk, repair.options) {
@@ -109,7 +114,7 @@ impl Evidence {
             file,
             database: newest_readable(states).map(Summary::read).transpose()?,
             applied,
-            wal: log.map(Box::new).map_or(WalState::Damaged, WalState::Readable),
+            wal,
             survey: wal::survey(disk, &wal_dir)?,
             has_lost_entries,
             newest_snap_file: snap_files.iter().map(|position| position.index).max().unwrap_or(0),
@@ -180,20 +185,31 @@ impl Evidence {
     /// Returns the end of the WAL if it is after [`Evidence::target`], and the last commit is unreadable. The stored commit
     /// index lags, so the member may have applied and acknowledged those entries too.
     pub fn unconfirmed_end(&self) -> Option<LogPosition> {
-        let log = self.log().filter(|_| self.applied.is_none())?;
-        Some(log.position_at(log.last_index())).filter(|end| end.index > self.target().index)
+        if self.applied.is_some() {
+            return None;
+        }
+
+        let log = self.log()?;
+        let end = log.position_at(log.last_index());
+        (end.index > self.target().index).then_some(end)
     }
 
     /// Returns whether the member is known to have served clients, or its files are too damaged to tell.
     pub fn has_run(&self) -> bool {
-        let in_database = self.database.as_ref().filter(|known| known.members.is_some());
-        let in_database = in_database.map(|known| known.has_seen_running(self.ids.member));
-        match (&self.wal, in_database) {
-            (_, Some(true)) => true,
-            (_, Some(false)) if self.applied.is_some() => false,
-            (WalState::InUse, _) => false,
-            (WalState::Readable(log), _) => log.shows_published() || self.survey.commit > log.last_index(),
-            (WalState::Damaged, _) => true,
+        if let Some(known @ Summary { members: Some(_), .. }) = &self.database {
+            if known.has_seen_running(self.ids.member) {
+                return true;
+            }
+            // An earlier state may precede the member's first run, but the last commit does not.
+            if self.applied.is_some() {
+                return false;
+            }
+        }
+
+        match &self.wal {
+            WalState::InUse => false,
+            WalState::Readable(log) => log.shows_published() || self.survey.commit > log.last_index(),
+            WalState::Damaged => true,
         }
     }
 }

@@ -233,8 +233,11 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
     let mut report = compare(evidence, &candidate)?;
     check_replay(evidence, &candidate)?;
 
-    let applied =
-        evidence.applied.or(recovers_last_commit(evidence, &candidate).then_some(candidate.supplied_at));
+    let applied = if recovers_last_commit(evidence, &candidate) {
+        Some(candidate.supplied_at)
+    } else {
+        evidence.applied
+    };
     check_witness(evidence, applied)?;
 
     if candidate.source.replaces_wal() {
@@ -249,13 +252,18 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
     } else {
         check_wal(evidence, applied)?;
     }
-    report.add("the WAL has the last applied entry", applied.map(|_| true))?;
-    if applied.is_none() {
+    let claim = "the WAL has the last applied entry".to_owned();
+    if applied.is_some() {
+        report.verified.push(claim);
+    } else {
+        report.unverified.push(claim);
         report.unverified.push("offline changes after the last readable commit".to_owned());
     }
 
-    let wal = match evidence.log().filter(|log| !log.has(candidate.snapshot.position)) {
+    let wal = match evidence.log() {
         None => WalChange::None,
+        Some(log) if log.has(candidate.snapshot.position) => WalChange::None,
+        // Only a peer can have entries that this member never received.
         Some(log) if matches!(candidate.source, Source::Peer { .. }) => {
             WalChange::Extend { newest_snapshot: log.snapshot.position, stored: log.hard_state }
         }
@@ -346,27 +354,25 @@ fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Obje
         require(later == earlier || is_after, Objection::OtherLog(earlier.index))
     };
     follows(candidate.compared.position, evidence.checkpoint())?;
-    evidence
-        .log()
-        .map_or(Ok(()), |log| follows(found, log.position_at(found.index.min(log.hard_state.commit))))
+    if let Some(log) = evidence.log() {
+        follows(found, log.position_at(found.index.min(log.hard_state.commit)))?;
+    }
+    Ok(())
 }
 
 /// Members that were emptied or restored form a cluster with the same IDs, in which this member has never run.
 fn check_identity(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
     let own = evidence.ids.member;
-    if evidence.file == DatabaseFile::Outdated {
-        require(candidate.compared.member(own).is_some(), Objection::NotListed)?;
+    let found = &candidate.compared;
+    let is_from_peer = matches!(candidate.source, Source::Peer { .. });
+    if is_from_peer || evidence.file == DatabaseFile::Outdated {
+        require(found.member(own).is_some(), Objection::NotListed)?;
     }
-    if matches!(candidate.source, Source::Peer { .. }) {
-        require(candidate.compared.member(own).is_some(), Objection::NotListed)?;
-        require(candidate.compared.has_seen_running(own) || !evidence.has_run(), Objection::NeverRan)?;
-        let members = candidate.compared.members.as_ref();
-        require(
-            members.is_some_and(|members| {
-                members_follow_wal(evidence, members, candidate.compared.position.index)
-            }),
-            Objection::OtherMembers,
-        )?;
+
+    if is_from_peer {
+        require(found.has_seen_running(own) || !evidence.has_run(), Objection::NeverRan)?;
+        let members = found.members.as_ref().expect("the candidate lists this member");
+        require(members_follow_wal(evidence, members, found.position.index), Objection::OtherMembers)?;
     }
     Ok(())
 }
@@ -377,33 +383,37 @@ fn members_follow_wal(evidence: &Evidence, found: &Members, index: u64) -> bool 
     let wal::Survey { commit, snapshot, conf_changes, .. } = &evidence.survey;
     let is_known = |id: MemberId| found.current.contains_key(&id) || found.removed.contains(&id);
 
-    let mut has_grown = false;
-    for entry in conf_changes {
-        match conf_change(entry) {
-            Some(ConfChange::Remove(id))
-                if entry.index <= index.min(*commit) && found.current.contains_key(&id) =>
-            {
-                return false;
-            }
-            _ if entry.index <= snapshot.position.index => {}
-            Some(ConfChange::Add(member)) => has_grown |= is_known(member.id),
-            Some(ConfChange::Promote(id)) => has_grown |= is_known(id),
-            _ => {}
-        }
+    let changes = || conf_changes.iter().filter_map(|entry| Some((entry.index, conf_change(entry)?)));
+
+    let lists_removed_member = changes().any(|(at, change)| {
+        matches!(change, ConfChange::Remove(id) if at <= index.min(*commit) && found.current.contains_key(&id))
+    });
+    if lists_removed_member {
+        return false;
     }
 
     // The removals may have been purged. Then the snapshot shows their result, unless the database shows a newer one.
     let is_newer =
         |known: &Summary| known.members.is_some() && known.position.index >= snapshot.position.index;
-    let Some(state) =
-        snapshot.conf_state.as_ref().filter(|_| !evidence.database.as_ref().is_some_and(is_newer))
-    else {
+    if evidence.database.as_ref().is_some_and(is_newer) {
         return true;
-    };
+    }
+    let Some(state) = &snapshot.conf_state else { return true };
+    if !state.voters.iter().all(|id| is_known(MemberId(*id))) {
+        return false;
+    }
+
+    // A sole voter gets other voters only through entries in its own WAL.
     let own = evidence.ids.member;
+    let was_sole_voter = state.voters == [own.0];
     let has_other_voters = found.current.values().any(|member| member.id != own && !member.is_learner);
-    state.voters.iter().all(|id| is_known(MemberId(*id)))
-        && (state.voters != [own.0] || has_grown || !has_other_voters)
+    let has_grown =
+        changes().filter(|(at, _)| *at > snapshot.position.index).any(|(_, change)| match change {
+            ConfChange::Add(member) => is_known(member.id),
+            ConfChange::Promote(id) => is_known(id),
+            _ => false,
+        });
+    !was_sole_voter || !has_other_voters || has_grown
 }
 
 /// Compares the candidate with each part of the damaged database that can be read.
@@ -419,39 +429,47 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
     let relation = if found.position.index == index { "at" } else { "after" };
     report.verified.push(format!("position {relation} index {index} of term {term}"));
 
-    let members = both(known.members.as_ref(), found.members.as_ref(), |known, found| match must_be_equal {
-        true => raft_attributes(known).eq(raft_attributes(found)),
-        false => members_follow(known, found),
+    let members = both(known.members.as_ref(), found.members.as_ref(), |known, found| {
+        if must_be_equal {
+            raft_attributes(known).eq(raft_attributes(found))
+        } else {
+            members_follow(known, found)
+        }
     });
     report.add("members", members)?;
 
     // Enabling authentication is the only change that does not raise the auth revision.
-    let auth = both(known.auth, found.auth, |known, found| match must_be_equal {
-        true => known == found,
-        false => (found.revision, found.is_enabled) >= (known.revision, known.is_enabled),
+    let auth = both(known.auth, found.auth, |known, found| {
+        if must_be_equal {
+            known == found
+        } else {
+            (found.revision, found.is_enabled) >= (known.revision, known.is_enabled)
+        }
     });
     report.add("auth status", auth)?;
 
-    let accounts = known.accounts.as_ref().filter(|_| known.auth == found.auth && !is_newer_commit);
+    let has_same_accounts = known.auth == found.auth && !is_newer_commit;
+    let accounts = if has_same_accounts { known.accounts.as_ref() } else { None };
     // Under etcd 3.4, each member salted a password itself.
     let may_be_from_peer = !candidate.source.is_own_data()
         && found.members.as_ref().is_some_and(|members| members.current.len() > 1);
-    let accounts = both(accounts, found.accounts.as_ref(), |known, found| match may_be_from_peer {
-        true => known.without_passwords() == found.without_passwords(),
-        false => known == found,
+    let accounts = both(accounts, found.accounts.as_ref(), |known, found| {
+        if may_be_from_peer { known.without_passwords() == found.without_passwords() } else { known == found }
     });
     report.add("users and roles", accounts)?;
     if may_be_from_peer {
         report.unverified.push("passwords".to_owned());
     }
 
-    let revision = both(known.revision, found.revision, |known, found| match must_be_equal {
-        true => found == known,
-        false => found >= known,
-    });
+    let revision =
+        both(
+            known.revision,
+            found.revision,
+            |known, found| if must_be_equal { found == known } else { found >= known },
+        );
     report.add("revision", revision)?;
 
-    let leases = known.lease_ids.as_ref().filter(|_| must_be_equal);
+    let leases = if must_be_equal { known.lease_ids.as_ref() } else { None };
     report.add("leases", both(leases, found.lease_ids.as_ref(), |known, found| known == found))?;
 
     match candidate.records {
@@ -469,10 +487,8 @@ fn check_replay(evidence: &Evidence, candidate: &Candidate) -> Result<(), Object
         return Ok(());
     }
     if candidate.source.is_replay() {
-        require(
-            Some(candidate.auth_revision) >= evidence.offline_auth_revision,
-            Objection::LacksOfflineChange,
-        )?;
+        let recorded = evidence.offline_auth_revision.unwrap_or(0);
+        require(candidate.auth_revision >= recorded, Objection::LacksOfflineChange)?;
     }
 
     // The entries that the archive has replayed were checked against the revisions recorded in it.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use env::{Disk, File};
-use types::{HardState, Snapshot};
+use types::{HardState, LogPosition, Snapshot};
 use wal::{Wal, WalSnapshot};
 
 use super::gate::{Approved, WalChange};
@@ -32,47 +32,65 @@ impl Repair<'_> {
         approved: &Approved,
         lock: Arc<dyn File>,
     ) -> Result<Option<PathBuf>, Refusal> {
-        let (disk, snap_dir, wal_dir) = (&**self.disk, self.options.snap_dir(), self.options.wal_dir());
-        let snapshot = approved.snapshot();
         match approved.wal_change() {
-            WalChange::None => replace_database(disk, &snap_dir, approved.path()),
+            WalChange::None => replace_database(&**self.disk, &self.options.snap_dir(), approved.path()),
             WalChange::Extend { newest_snapshot, stored } => {
                 // The open WAL takes the lock again.
                 drop(lock);
-                let options = wal_options(self.options);
-                let (mut wal, _) = Wal::open_visiting(
-                    self.disk.clone(),
-                    &wal_dir,
-                    *newest_snapshot,
-                    options,
-                    &mut discard_write,
-                )?;
-                wal::snap::save(disk, &snap_dir, snapshot)?;
-                wal.save_snapshot(&record(snapshot))?;
-                let (term, commit) = (stored.term.max(snapshot.position.term), snapshot.position.index);
-                let vote = if term == stored.term { stored.vote } else { 0 };
-                wal.append(&wal::Batch { entries: &[], hard_state: Some(HardState { term, vote, commit }) })?;
-                wal.sync()?;
-                replace_database(disk, &snap_dir, approved.path())
+                self.install_and_extend_wal(approved, *newest_snapshot, *stored)
             }
-            WalChange::Replace(ids) => {
-                let member_dir = self.options.member_dir();
-                let saved = Marker::LostEntries.save(disk, &member_dir);
-                saved.map_err(failed("write", &Marker::path(&member_dir)))?;
-                let kept = replace_database(disk, &snap_dir, approved.path())?;
-                wal::snap::save(disk, &snap_dir, snapshot)?;
-                let position = snapshot.position;
-                let state = HardState { term: position.term, vote: ids.member.0, commit: position.index };
-                wal::start_over(
-                    disk,
-                    &wal_dir,
-                    &wal::format::encode_metadata(ids),
-                    &record(snapshot),
-                    state,
-                )?;
-                Ok(kept)
-            }
+            WalChange::Replace(ids) => self.install_and_replace_wal(approved, ids),
         }
+    }
+
+    fn install_and_extend_wal(
+        &self,
+        approved: &Approved,
+        newest_snapshot: LogPosition,
+        stored: HardState,
+    ) -> Result<Option<PathBuf>, Refusal> {
+        let snap_dir = self.options.snap_dir();
+        let snapshot = approved.snapshot();
+        let (mut wal, _) = Wal::open_visiting(
+            self.disk.clone(),
+            &self.options.wal_dir(),
+            newest_snapshot,
+            wal_options(self.options),
+            &mut discard_write,
+        )?;
+        wal::snap::save(&**self.disk, &snap_dir, snapshot)?;
+        wal.save_snapshot(&record(snapshot))?;
+
+        // A vote counts only in its own term.
+        let term = stored.term.max(snapshot.position.term);
+        let vote = if term == stored.term { stored.vote } else { 0 };
+        let hard_state = HardState { term, vote, commit: snapshot.position.index };
+        wal.append(&wal::Batch { entries: &[], hard_state: Some(hard_state) })?;
+        wal.sync()?;
+
+        replace_database(&**self.disk, &snap_dir, approved.path())
+    }
+
+    fn install_and_replace_wal(
+        &self,
+        approved: &Approved,
+        ids: &wal::Metadata,
+    ) -> Result<Option<PathBuf>, Refusal> {
+        let disk = &**self.disk;
+        let member_dir = self.options.member_dir();
+        let snap_dir = self.options.snap_dir();
+        let snapshot = approved.snapshot();
+
+        Marker::LostEntries.save(disk, &member_dir).map_err(failed("write", &Marker::path(&member_dir)))?;
+        let kept = replace_database(disk, &snap_dir, approved.path())?;
+        wal::snap::save(disk, &snap_dir, snapshot)?;
+
+        // The member may have forgotten a vote in this term, so it counts as having voted.
+        let position = snapshot.position;
+        let hard_state = HardState { term: position.term, vote: ids.member.0, commit: position.index };
+        let metadata = wal::format::encode_metadata(ids);
+        wal::start_over(disk, &self.options.wal_dir(), &metadata, &record(snapshot), hard_state)?;
+        Ok(kept)
     }
 }
 
@@ -87,7 +105,8 @@ pub(super) fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Refu
 
 /// Replaces the database with the file `building`. Returns the new path of the damaged database, if there was one.
 fn replace_database(disk: &dyn Disk, dir: &Path, building: &Path) -> Result<Option<PathBuf>, Refusal> {
-    let (ready, db) = (dir.join(READY_NAME), dir.join("db"));
+    let ready = dir.join(READY_NAME);
+    let db = dir.join("db");
     let entries = disk.list(dir).map_err(failed("list", dir))?;
     let numbers = entries.iter().filter_map(|entry| entry.name.strip_prefix(DAMAGED_PREFIX)?.parse().ok());
     let mut numbers: Vec<u32> = numbers.collect();
@@ -95,13 +114,16 @@ fn replace_database(disk: &dyn Disk, dir: &Path, building: &Path) -> Result<Opti
     let damaged = |number: u64| dir.join(format!("{DAMAGED_PREFIX}{number}"));
 
     rename(disk, building, &ready)?;
-    let next = numbers.last().map_or(1, |last| u64::from(*last) + 1);
-    let kept = entries.iter().any(|entry| entry.name == "db").then(|| damaged(next));
-    if let Some(kept) = &kept {
-        rename(disk, &db, kept)?;
+    let mut kept = None;
+    if entries.iter().any(|entry| entry.name == "db") {
+        let path = damaged(numbers.last().map_or(1, |last| u64::from(*last) + 1));
+        rename(disk, &db, &path)?;
+        kept = Some(path);
     }
     rename(disk, &ready, &db)?;
-    for number in numbers.iter().rev().skip(KEPT_FILES - usize::from(kept.is_some())) {
+
+    let earlier_to_keep = if kept.is_some() { KEPT_FILES - 1 } else { KEPT_FILES };
+    for number in numbers.iter().rev().skip(earlier_to_keep) {
         // The repair is complete. A file that cannot be removed now is removed by the next repair.
         let _ = disk.remove_file(&damaged(u64::from(*number)));
     }
@@ -110,7 +132,8 @@ fn replace_database(disk: &dyn Disk, dir: &Path, building: &Path) -> Result<Opti
 
 /// Completes a repair that a crash interrupted after the damaged database had been moved aside.
 pub(crate) fn finish_interrupted(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
-    let (ready, db) = (snap_dir.join(READY_NAME), snap_dir.join("db"));
+    let ready = snap_dir.join(READY_NAME);
+    let db = snap_dir.join("db");
     if disk.exists(&ready)? && !disk.exists(&db)? {
         disk.rename(&ready, &db)?;
         disk.sync_dir(snap_dir)?;

@@ -34,7 +34,11 @@ pub fn size_bytes(dir: &Path) -> u64 {
 
 /// Returns whether `dir` has `needed` bytes of free space. Deletes kept files if that is what it takes.
 pub fn ensure_free_space(dir: &Path, needed: u64) -> bool {
-    disk_space::free_bytes(dir).is_none_or(|free| release(dir, needed.saturating_sub(free)))
+    match disk_space::free_bytes(dir) {
+        Some(free) => release(dir, needed.saturating_sub(free)),
+        // Nothing is deleted on a guess. A write that finds no space fails.
+        None => true,
+    }
 }
 
 /// Like [`ensure_free_space`], for a starting member. Its database may be truncated or missing, so the kept files also
@@ -62,10 +66,12 @@ fn release(dir: &Path, bytes: u64) -> bool {
     released >= bytes
 }
 
-/// Returns the kept files in `dir`, oldest first.
+/// Returns the kept files in `dir`, oldest first. One that cannot be listed is left out, and so is not deleted.
 fn list(dir: &Path) -> Vec<KeptFile> {
     let read = |entry: std::fs::DirEntry| {
-        entry.file_name().to_str().filter(|name| is_kept(name))?;
+        if !entry.file_name().to_str().is_some_and(is_kept) {
+            return None;
+        }
         let metadata = entry.metadata().ok()?;
         let kept_at = Duration::from_secs(metadata.ctime().try_into().ok()?);
         Some(KeptFile { path: entry.path(), bytes: metadata.len(), kept_at })
@@ -83,6 +89,10 @@ fn is_kept(name: &str) -> bool {
 }
 
 fn delete(file: &KeptFile, reason: &'static str) -> bool {
+    assert!(
+        file.path.file_name().and_then(|name| name.to_str()).is_some_and(is_kept),
+        "only a kept file may go"
+    );
     let path = file.path.display().to_string();
     let removed = std::fs::remove_file(&file.path);
     match &removed {

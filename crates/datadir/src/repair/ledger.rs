@@ -73,7 +73,10 @@ impl Ledger {
 
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.strip_suffix('\n')?.lines();
-        lines.next().filter(|line| *line == FIRST_LINE)?;
+        if lines.next()? != FIRST_LINE {
+            return None;
+        }
+
         let mut numbers = lines.map(|line| line.parse().ok());
         Some(Self { total: numbers.next()??, times: numbers.collect::<Option<_>>()? })
     }

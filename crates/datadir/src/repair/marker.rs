@@ -37,8 +37,13 @@ impl Marker {
     /// Reads the file. If it exists but cannot be understood, the worse case is assumed.
     pub fn load(disk: &dyn Disk, member_dir: &Path) -> Option<Self> {
         let path = Self::path(member_dir);
-        let read = || small_file::read_text(disk, &path, MAX_BYTES).and_then(|text| Self::parse(&text));
-        disk.exists(&path).ok()?.then(|| read().unwrap_or(Self::LostEntries))
+        // A lookup that fails shows no record, and must not keep a sound member from starting.
+        if !disk.exists(&path).unwrap_or(false) {
+            return None;
+        }
+
+        let marker = small_file::read_text(disk, &path, MAX_BYTES).and_then(|text| Self::parse(&text));
+        Some(marker.unwrap_or(Self::LostEntries))
     }
 
     /// Returns whether a quorum's hash differs from the member's, even if the member has also lost entries since.

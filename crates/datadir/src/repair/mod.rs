@@ -214,14 +214,15 @@ impl Repair<'_> {
             self.check_wal()?;
         }
 
-        match self.prepare_from(need, state) {
-            prepared if attempt.may_correct => or_else(prepared, || {
-                // No peer has sent a copy, so none can be expected to repair the WAL either.
-                self.check_wal()?;
-                self.prepare_corrected(need, state)
-            }),
-            prepared => prepared,
+        let prepared = self.prepare_from(need, state);
+        if !attempt.may_correct {
+            return prepared;
         }
+        or_else(prepared, || {
+            // No peer has sent a copy, so none can be expected to repair the WAL either.
+            self.check_wal()?;
+            self.prepare_corrected(need, state)
+        })
     }
 
     fn prepare_with(
@@ -254,8 +255,10 @@ impl Repair<'_> {
     /// can look like damage, so a running member must try again.
     #[doc(hidden)]
     pub fn check_wal(&self) -> Result<(), Refusal> {
-        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| !log.is_torn);
-        log.map(drop).ok_or_else(|| Refusal::because(Objection::WalDamaged))
+        match OwnLog::read(&**self.disk, self.options)? {
+            Some(log) if !log.is_torn => Ok(()),
+            Some(_) | None => Err(Refusal::because(Objection::WalDamaged)),
+        }
     }
 
     /// Runs the repair that the previous run has asked for, if any.
@@ -289,10 +292,10 @@ impl Repair<'_> {
 
     /// Forgets the recorded damage if the operator has overridden it. A start that fails keeps the record.
     pub(super) fn after_load(&self) -> Result<(), bootstrap::Error> {
-        match self.is_overridden() {
-            true => self.forget_damage("--self-repair=off or --force-new-cluster is set"),
-            false => Ok(()),
+        if self.is_overridden() {
+            self.forget_damage("--self-repair=off or --force-new-cluster is set")?;
         }
+        Ok(())
     }
 
     fn is_overridden(&self) -> bool {
@@ -317,15 +320,15 @@ impl Repair<'_> {
     }
 
     /// Returns whether the user has deleted the database and the WAL that `marker` is about, or replaced them by a
-    /// restore.
+    /// restore. A failed lookup shows neither.
     fn has_other_data(&self, marker: Option<&Marker>) -> bool {
         let disk = &**self.disk;
-        if wal::exists(disk, &self.options.wal_dir()).is_ok_and(|exists| !exists) {
-            return disk.exists(&self.options.snap_dir().join("db")).is_ok_and(|exists| !exists);
+        if matches!(wal::exists(disk, &self.options.wal_dir()), Ok(false)) {
+            return matches!(disk.exists(&self.options.snap_dir().join("db")), Ok(false));
         }
         // A WAL that has lost entries can look like a restored one, so that marker stays.
         matches!(marker, Some(Marker::WrongHash(_)))
-            && OwnLog::read(disk, self.options).is_ok_and(|log| log.is_some_and(|log| log.is_restored()))
+            && matches!(OwnLog::read(disk, self.options), Ok(Some(log)) if log.is_restored())
     }
 
     /// Tries a repair after a start has failed with `damage`, and logs the outcome. Returns whether it succeeded.
@@ -370,6 +373,7 @@ impl Repair<'_> {
         let approved = find(&search).inspect_err(|_| self.discard(&path))?;
         drop(states);
 
+        assert_eq!(approved.path(), path, "only the file that was checked may be installed");
         self.count()?;
         let kept = self.install(&approved, lock)?;
         Marker::clear_lost_entries(&**self.disk, &member_dir)
@@ -396,21 +400,24 @@ impl Repair<'_> {
 
     fn stored_states(&self) -> Result<Vec<StoredState>, Refusal> {
         let db = self.options.snap_dir().join("db");
-        match self.disk.exists(&db).map_err(failed("look for", &db))? {
-            true => Ok(backend::stored_states(&**self.disk, &db)?),
-            false => Ok(Vec::new()),
+        if !self.disk.exists(&db).map_err(failed("look for", &db))? {
+            return Ok(Vec::new());
         }
+        Ok(backend::stored_states(&**self.disk, &db)?)
     }
 
     /// Fails if repairs are disabled or the daily limit is reached.
     #[doc(hidden)]
     pub fn check_limit(&self) -> Result<(), Refusal> {
-        let member_dir = self.options.member_dir();
-        match self.integrity.self_repair {
-            false => Err(Refusal::Off),
-            true if Ledger::load(&**self.disk, &member_dir).allows_repair(self.clock.unix()) => Ok(()),
-            true => Err(Refusal::TooOften(Ledger::path(&member_dir))),
+        if !self.integrity.self_repair {
+            return Err(Refusal::Off);
         }
+
+        let member_dir = self.options.member_dir();
+        if !Ledger::load(&**self.disk, &member_dir).allows_repair(self.clock.unix()) {
+            return Err(Refusal::TooOften(Ledger::path(&member_dir)));
+        }
+        Ok(())
     }
 
     /// Records a repair, and returns the number of repairs of this data directory.
@@ -459,10 +466,12 @@ fn lock_wal(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, Refusal> {
     let last = wal::segments(disk, dir)?.pop().ok_or(wal::Error::NoSegments { dir: dir.to_owned() })?;
     let path = dir.join(last.file_name());
     let file = disk.open(&path, OpenMode::ReadWrite).map_err(failed("open", &path))?;
-    match file.try_lock(LockKind::OfdExclusive).map_err(failed("lock", &path))? {
-        true => file.sync_data().map(|()| file).map_err(failed("sync", &path)),
-        false => Err(wal::Error::Locked { path }.into()),
+    if !file.try_lock(LockKind::OfdExclusive).map_err(failed("lock", &path))? {
+        return Err(wal::Error::Locked { path }.into());
     }
+
+    file.sync_data().map_err(failed("sync", &path))?;
+    Ok(file)
 }
 
 /// Returns the number of repairs of this data directory.

@@ -96,15 +96,11 @@ impl OwnLog {
 
         let is_committed_request =
             |entry: &&Entry| entry.kind == EntryKind::Normal && entry.index <= self.hard_state.commit;
-        let publication =
-            |entry: &Entry| membership::decode_entry(entry.data.clone()).ok()??.cluster_member_attr_set;
-        in_snapshot
-            || self
-                .entries
-                .iter()
-                .filter(is_committed_request)
-                .filter_map(publication)
-                .any(|set| set.member_id == own.0)
+        let publishes_own = |entry: &Entry| match membership::decode_entry(entry.data.clone()) {
+            Ok(Some(request)) => request.cluster_member_attr_set.is_some_and(|set| set.member_id == own.0),
+            Ok(None) | Err(_) => false,
+        };
+        in_snapshot || self.entries.iter().filter(is_committed_request).any(publishes_own)
     }
 
     /// Returns whether the newest readable one of `states` has applied an entry that this WAL has lost.

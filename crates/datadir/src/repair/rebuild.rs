@@ -53,24 +53,25 @@ impl Search<'_> {
         // A file that is merely out of date may have been copied here from elsewhere. A replay from the empty database
         // shows that, so the file is used only if the WAL alone is not enough.
         let is_outdated = self.evidence.file == DatabaseFile::Outdated;
-        let starts: Vec<Option<&StoredState>> = match is_outdated {
-            true => [None].into_iter().chain(states.first().map(Some)).collect(),
-            false => states.iter().map(Some).chain([None]).collect(),
+        let starts: Vec<Option<&StoredState>> = if is_outdated {
+            [None].into_iter().chain(states.first().map(Some)).collect()
+        } else {
+            states.iter().map(Some).chain([None]).collect()
         };
 
         let mut reasons = Vec::new();
         for start in starts {
             let written = self.write_start(start).map_err(Unusable::into_refusal);
-            let reason =
-                match written.and_then(|from| self.complete(Source::OwnWal { from: from.index }, from)) {
-                    Ok(Ok(approved)) => return Ok(approved),
-                    Ok(Err(Objection::Differs(_) | Objection::OtherRecord(_))) if is_outdated => {
-                        return Err(Refusal::OtherHistory(self.evidence.checkpoint().index));
-                    }
-                    Ok(Err(objection)) => objection.to_string(),
-                    Err(refusal @ Refusal::NoSource(_)) => refusal.into_reason(),
-                    Err(refusal) => return Err(refusal),
-                };
+            let verdict = written.and_then(|from| self.complete(Source::OwnWal { from: from.index }, from));
+            let reason = match verdict {
+                Ok(Ok(approved)) => return Ok(approved),
+                Ok(Err(Objection::Differs(_) | Objection::OtherRecord(_))) if is_outdated => {
+                    return Err(Refusal::OtherHistory(self.evidence.checkpoint().index));
+                }
+                Ok(Err(objection)) => objection.to_string(),
+                Err(refusal @ Refusal::NoSource(_)) => refusal.into_reason(),
+                Err(refusal) => return Err(refusal),
+            };
 
             let name = if start.is_some() { "a state in the file" } else { "an empty database" };
             let reason = format!("a replay from {name}: {reason}");
@@ -92,7 +93,9 @@ impl Search<'_> {
             })?;
             replayer.backend().commit()?;
 
-            if let Some(end) = self.evidence.unconfirmed_end().filter(|_| to == self.evidence.target()) {
+            if to == self.evidence.target()
+                && let Some(end) = self.evidence.unconfirmed_end()
+            {
                 self.read_wal(to, end, |entry| Ok(replayer.preview(&entry)?))?;
             }
             Ok(replayer.last_ambiguous())

@@ -31,9 +31,10 @@ impl Search<'_> {
         }
 
         // Only a correction can show what an unreadable last commit held, such as an offline change.
-        match evidence.file == DatabaseFile::Present && evidence.applied.is_none() {
-            true => or_else(self.try_correction(), || self.try_exact_sources()),
-            false => or_else(self.try_exact_sources(), || self.try_correction()),
+        if evidence.file == DatabaseFile::Present && evidence.applied.is_none() {
+            or_else(self.try_correction(), || self.try_exact_sources())
+        } else {
+            or_else(self.try_exact_sources(), || self.try_correction())
         }
     }
 
@@ -90,6 +91,7 @@ impl Search<'_> {
         let checkpoint = self.evidence.checkpoint();
         let target = self.evidence.target();
 
+        // Replay to the entry at which the damaged database can be compared.
         let mut last_ambiguous = None;
         if is_behind(supplied_at, checkpoint) {
             last_ambiguous = self.replay(supplied_at, checkpoint)?;
@@ -97,10 +99,13 @@ impl Search<'_> {
 
         let state = self.open()?;
         let compared = Summary::read(&state)?;
-        let records =
-            newest_readable(self.states).map(|damaged| Records::compare(damaged, &state)).transpose()?;
+        let records = match newest_readable(self.states) {
+            Some(damaged) => Records::compare(damaged, &state)?,
+            None => Records::default(),
+        };
         drop(state);
 
+        // Replay the rest. Even if nothing is left, the entries after the target may be ambiguous.
         let needs_preview =
             source.is_replay() && supplied_at == target && self.evidence.unconfirmed_end().is_some();
         if is_behind(compared.position, target) || needs_preview {
@@ -112,7 +117,7 @@ impl Search<'_> {
             source,
             supplied_at,
             compared,
-            records: records.unwrap_or_default(),
+            records,
             last_ambiguous,
             auth_revision: backend::schema::auth_revision(self.open()?.view())?,
             snapshot: self.snapshot()?,

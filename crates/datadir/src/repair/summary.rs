@@ -130,7 +130,8 @@ impl Records {
         let mut step = 1_i64;
         while from <= newest {
             let records = damaged.view().records(Revision::new(from, 0), Revision::new(i64::MAX, 0));
-            for (key, value) in records.into_iter().flatten().map_while(Result::ok) {
+            let until_damage = records.into_iter().flatten().map_while(Result::ok);
+            for (key, value) in until_damage {
                 match reader.record(key)? {
                     Some(found) if *found == *value => equal += 1,
                     None if key.revision.main <= compacted => {}
@@ -156,6 +157,7 @@ fn first_surplus(
     candidate: &StoredState,
     last: i64,
 ) -> Result<Option<i64>, backend::Error> {
+    // Only a readable part of the damaged database can show that it lacks a record.
     let Ok(compacted) = schema::scheduled_compact_revision(damaged.view()) else { return Ok(None) };
     let Ok(reader) = damaged.view().reader() else { return Ok(None) };
 
