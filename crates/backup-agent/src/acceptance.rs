@@ -21,13 +21,14 @@ pub async fn check(store: &Store, timeline: u64, reporter: &Reporter) -> Result<
     let timelines = Timelines::load(store).await?;
     // If this member's timeline needs no acceptance, look for a newer timeline that does. Such a timeline blocks
     // restores even while this member keeps writing to the older timeline.
-    let found =
-        timelines.check(timeline).or_else(|| timelines.unaccepted().filter(|newer| newer.line > timeline));
-    match &found {
-        Some(unaccepted) => reporter.report_error(Operation::Timeline, &unaccepted.to_string()),
-        None => _ = reporter.clear_error(Operation::Timeline),
-    }
-    Ok(found.is_some())
+    let newer = timelines.unaccepted().filter(|newer| newer.line > timeline);
+    let Some(unaccepted) = timelines.check(timeline).or(newer) else {
+        reporter.clear_error(Operation::Timeline);
+        return Ok(false);
+    };
+
+    reporter.report_error(Operation::Timeline, &unaccepted.to_string());
+    Ok(true)
 }
 
 /// Polls the archive until `timeline` no longer needs to be accepted, and then clears the reported error. Never

@@ -79,29 +79,31 @@ impl Agent {
     /// Fails if a thread or its runtime cannot be created.
     pub fn start(self) -> io::Result<RunningAgent> {
         let Self { worker, stopping, rpc_server, calls: _ } = self;
-        let (reporter, tap, handler) = (worker.reporter.clone(), worker.tap.clone(), worker.handler.clone());
-        let (clock, stopped) = (worker.host.clock().clone(), stopping.subscribe());
-        let released = tap.clone();
-        let ended = start_worker(
-            reporter.clone(),
-            || worker.run(),
-            move || {
-                released.close();
-                drop(released.take_initial_snapshot());
-            },
-        )?;
+        let reporter = worker.reporter.clone();
+        let tap = worker.tap.clone();
+        let handler = worker.handler.clone();
+        let clock = worker.host.clock().clone();
+        let stopped = stopping.subscribe();
+
+        let worker_tap = tap.clone();
+        let release_memory = move || {
+            worker_tap.close();
+            drop(worker_tap.take_initial_snapshot());
+        };
+        let ended = start_worker(reporter.clone(), || worker.run(), release_memory)?;
+
         let runtime = Builder::new_current_thread().enable_time().build()?;
         let run = move || {
             panics::contain_thread();
-            let (started, mut rate) = (clock.now(), Rate::default());
+            let snapshot_deadline = clock.now() + INITIAL_SNAPSHOT_TIMEOUT;
+            let mut rate = Rate::default();
             let tick = || {
                 let now = clock.now();
-                if now >= started + INITIAL_SNAPSHOT_TIMEOUT {
+                if now >= snapshot_deadline {
                     drop(tap.take_initial_snapshot());
                 }
-                reporter.set_request_rate(
-                    rate.sample(now, handler.get().map(|handler| handler.requests()).unwrap_or_default()),
-                );
+                let requests = handler.get().map(|handler| handler.requests()).unwrap_or_default();
+                reporter.set_request_rate(rate.sample(now, requests));
             };
             runtime.spawn(rpc_server.serve());
             runtime.block_on(supervise(&reporter, stopped, ended, tick));
@@ -194,7 +196,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_ends_the_backup_visibly() {
         let (reporter, _) = reporter();
-        reporter.became_shipper((types::MemberId(1), "m1"), 1, 5);
+        reporter.became_shipper(types::MemberId(1), "m1", 1, 5);
         let ended = start_worker(reporter.clone(), || async { panic!("injected") }, || {}).unwrap();
         assert!(ended.await.is_err());
         let status = reporter.status();

@@ -36,9 +36,10 @@ impl Baseline {
     /// Call this before the member applies entries or adds checksums.
     pub fn at_start(disk: Arc<dyn Disk>, member_dir: &Path, backend: Backend) -> Self {
         let path = member_dir.join(FILE_NAME);
-        let is_unchanged = backend.consistent_position().index == 0
-            || backend.has_all_checksums()
-                && auth_checksum(&backend.view()).is_ok_and(|found| Some(found) == read(&*disk, &path));
+        let is_new = backend.consistent_position().index == 0;
+        let has_recorded_auth =
+            || auth_checksum(&backend.view()).is_ok_and(|found| Some(found) == read(&*disk, &path));
+        let is_unchanged = is_new || (backend.has_all_checksums() && has_recorded_auth());
         Self { disk, path, backend, needs_full_backup: AtomicBool::new(!is_unchanged) }
     }
 
@@ -54,7 +55,8 @@ impl Baseline {
 
     /// Brings the file up to date. A failure is only logged.
     pub fn save(&self) {
-        let covered = auth_checksum(&self.backend.view()).ok().filter(|_| !self.needs_full_backup());
+        // `None` stands for `changed`, which is also the safe value if the database cannot be read.
+        let covered = if self.needs_full_backup() { None } else { auth_checksum(&self.backend.view()).ok() };
         if covered == read(&*self.disk, &self.path) {
             return;
         }
@@ -69,6 +71,7 @@ impl Baseline {
     }
 }
 
+/// Returns the recorded checksum, or `None` for `changed`.
 fn read(disk: &dyn Disk, path: &Path) -> Option<u32> {
     if !disk.exists(path).ok()? {
         return Some(0);

@@ -39,16 +39,30 @@ pub struct Chunker {
     pub until: Moment,
     /// A leader has confirmed that this member applied every entry that was committed before this time.
     pub confirmed_until: Moment,
-    /// The time of the previous call to `next`, and the last applied entry at that time. By the following call, the
-    /// apply thread has passed all entries up to that one to the tap (the buffer of entries to upload).
-    last_poll: (Moment, LogPosition),
+    /// What the previous call to `next` saw. By the following call, the apply thread has passed all those entries to
+    /// the tap (the buffer of entries to upload).
+    last_poll: Poll,
     /// Batches that were taken from the tap and are not encoded yet.
     waiting: VecDeque<Batch>,
-    /// When the next entries to upload were first found to be missing from both the in-memory buffer (the tap) and the
-    /// WAL, and the last applied entry at that time.
-    missing_since: Option<(Duration, LogPosition)>,
+    /// Set while the next entries to upload are in neither the tap nor the WAL.
+    missing: Option<Missing>,
     /// The encoded chunk that has not been uploaded yet.
     chunk: Option<(Header, Bytes)>,
+}
+
+/// The last applied entry at some time.
+#[derive(Clone, Copy)]
+struct Poll {
+    time: Moment,
+    applied: LogPosition,
+}
+
+#[derive(Clone, Copy)]
+struct Missing {
+    /// Since when the WAL should have had the entries.
+    since: Duration,
+    /// An applied entry at or after them. It shows that they are committed, once the WAL has it.
+    witness: LogPosition,
 }
 
 /// The result of [`Chunker::next`].
@@ -73,16 +87,15 @@ impl Chunker {
         until: Moment,
         applied: LogPosition,
     ) -> Self {
-        let (last_poll, confirmed_until) = ((time, applied), Moment::default());
         Self {
             timeline,
             stored,
             time,
             until,
-            confirmed_until,
-            last_poll,
+            confirmed_until: Moment::default(),
+            last_poll: Poll { time, applied },
             waiting: VecDeque::new(),
-            missing_since: None,
+            missing: None,
             chunk: None,
         }
     }
@@ -103,9 +116,14 @@ impl Chunker {
 
     /// Records that the chunk was uploaded. Returns whether more entries are already waiting.
     pub fn mark_uploaded(&mut self) -> bool {
-        let Some((header, _)) = self.chunk.take() else { return false };
-        (self.stored, self.time) = (header.last, header.provenance.earliest(header.last_time));
+        let (header, _) = self.chunk.take().expect("only an encoded chunk can have been uploaded");
+        assert_eq!(header.before, self.stored, "a chunk must continue the archived entries");
+
+        self.stored = header.last;
+        self.time = header.provenance.earliest(header.last_time);
         self.complete_until(self.time);
+
+        // A chunk without a revision came from the WAL, and ends before the last applied entry.
         header.revision.is_none() || !self.waiting.is_empty()
     }
 
@@ -117,76 +135,99 @@ impl Chunker {
         if self.chunk.is_some() {
             return Ok(Next::Chunk);
         }
-        // Take new batches from the tap (the buffer that the apply thread fills) only when `waiting` is empty.
-        // `waiting` then never holds more data than the tap's size limit.
+
+        // Taking batches only when none are waiting keeps `waiting` within the tap's size limit.
         if self.waiting.is_empty() {
             self.waiting = shipping.tap.take();
         }
-        // Determine up to which entry the tap (the buffer of entries to upload) must have received everything. The
-        // apply thread passes an entry to the tap shortly after applying it, so use the applied position from the
-        // previous call. A stopping member applies no more entries, so in that case use the current position.
-        let now = (shipping.host.wall_clock(), shipping.backend.consistent_position());
-        times.record(now.1.index, now.0);
-        let before = std::mem::replace(&mut self.last_poll, now);
-        let passed = if shipping.is_stopping() { now } else { before };
-        let (builder, revision) = match self.gather(shipping, passed, times) {
-            Ok(gathered) => gathered,
-            Err(nothing) => return Ok(nothing),
-        };
-        self.chunk = Some(builder.finish(revision, &shipping.options.recipients)?);
-        Ok(Next::Chunk)
-    }
-
-    /// Collects the next entries to upload. They come from the tap (the in-memory buffer of applied entries) or, if the
-    /// tap does not have them, from the WAL. `passed` is the last entry that had been applied at `time`; the apply
-    /// thread has given the tap all entries up to `passed`.
-    fn gather(
-        &mut self,
-        shipping: &Shipping,
-        (time, passed): (Moment, LogPosition),
-        times: &EntryTimes,
-    ) -> Result<(Builder, Option<i64>), Next> {
+        let passed = self.poll(shipping, times);
         let next = self.stored.index + 1;
-        while self.waiting.front().is_some_and(|batch| last_index(batch) < next) {
+        while self.waiting.front().is_some_and(|batch| batch.last_index() < next) {
             self.waiting.pop_front();
         }
-        let from_tap = self.waiting.front().map(|batch| batch.entries[0].index);
-        let missing = next..=from_tap.map_or(passed.index, |first| first - 1);
-        if missing.is_empty() {
-            self.missing_since = None;
-            if from_tap.is_none() {
-                self.complete_until(time);
-                return Err(Next::Nothing);
-            }
-            return Ok(self.encode_batches(shipping));
+
+        // The tap cannot supply the entries up to this one.
+        let last_untapped =
+            self.waiting.front().map_or(passed.applied.index, |batch| batch.first_index() - 1);
+        if next <= last_untapped {
+            return self.next_from_wal(shipping, last_untapped, times);
         }
-        let last = *missing.end();
-        // Only the applied entry may show that the missing ones are committed. Keep it fixed, so that the WAL reaches it.
-        let earlier = self.missing_since.map(|(_, applied)| applied).filter(|applied| applied.index >= last);
-        let applied = earlier.unwrap_or_else(|| shipping.backend.consistent_position());
-        let is_durable = shipping.backend.is_durable_in_wal(applied.index);
+
+        self.missing = None;
+        if self.waiting.is_empty() {
+            self.complete_until(passed.time);
+            return Ok(Next::Nothing);
+        }
+        let (builder, revision) = self.encode_batches(shipping);
+        self.finish(builder, revision, shipping)
+    }
+
+    /// Samples the last applied entry, and returns up to which entry the tap must have received everything.
+    fn poll(&mut self, shipping: &Shipping, times: &mut EntryTimes) -> Poll {
+        let now = Poll { time: shipping.host.wall_clock(), applied: shipping.backend.consistent_position() };
+        times.record(now.applied.index, now.time);
+        let before = std::mem::replace(&mut self.last_poll, now);
+
+        // The apply thread passes an entry to the tap shortly after applying it. A stopping member applies no more.
+        if shipping.is_stopping() { now } else { before }
+    }
+
+    /// Builds a chunk from the entries up to `last` in the WAL. If they stay missing, it skips them.
+    fn next_from_wal(
+        &mut self,
+        shipping: &Shipping,
+        last: u64,
+        times: &EntryTimes,
+    ) -> Result<Next, AgeError> {
+        let first = self.stored.index + 1;
+        assert!(first <= last, "the archive must lack these entries");
+
+        // Keep the witness fixed, so that a lagging WAL reaches it.
+        let witness = match self.missing {
+            Some(missing) if missing.witness.index >= last => missing.witness,
+            Some(_) | None => shipping.backend.consistent_position(),
+        };
+        let is_durable = shipping.backend.is_durable_in_wal(witness.index);
+
         // A record can look damaged while it is being written, so an error also becomes a gap only after the timeout.
-        let entries = wal::read_committed_range(
-            &**shipping.host.disk(),
-            &shipping.wal_dir,
-            missing,
-            applied,
-            CHUNK_BYTES,
-        )
-        .unwrap_or_default();
-        if !entries.is_empty() {
-            self.missing_since = None;
-            return Ok(self.encode_from_wal(shipping, &entries, times));
+        let disk = &**shipping.host.disk();
+        if let Ok(entries) =
+            wal::read_committed_range(disk, &shipping.wal_dir, first..=last, witness, CHUNK_BYTES)
+            && !entries.is_empty()
+        {
+            self.missing = None;
+            let (builder, revision) = self.encode_from_wal(shipping, &entries, times);
+            return self.finish(builder, revision, shipping);
         }
-        let now = shipping.host.now();
+
         // Entries that were applied ahead of the WAL will appear in it, however long that takes.
-        let since = self.missing_since.filter(|_| is_durable).map_or(now, |(since, _)| since);
-        self.missing_since = Some((since, applied));
+        let now = shipping.host.now();
+        let since = match self.missing {
+            Some(missing) if is_durable => missing.since,
+            Some(_) | None => now,
+        };
         if now.saturating_sub(since) < WAL_READ_TIMEOUT {
-            return Err(Next::Later);
+            self.missing = Some(Missing { since, witness });
+            return Ok(Next::Later);
         }
-        (self.stored, self.missing_since) = (LogPosition { index: last, term: 0 }, None);
-        Err(Next::Gap(next, last))
+
+        self.missing = None;
+        self.stored = LogPosition { index: last, term: 0 };
+        Ok(Next::Gap(first, last))
+    }
+
+    /// Compresses and encrypts the next chunk. `revision` is the store's revision after its last entry, if that is known.
+    fn finish(
+        &mut self,
+        builder: Builder,
+        revision: Option<i64>,
+        shipping: &Shipping,
+    ) -> Result<Next, AgeError> {
+        assert!(self.chunk.is_none(), "a chunk must not be dropped before its upload");
+        assert!(builder.last().index > self.stored.index, "a chunk must advance the archive");
+
+        self.chunk = Some(builder.finish(revision, &shipping.options.recipients)?);
+        Ok(Next::Chunk)
     }
 
     fn builder(&self, shipping: &Shipping) -> Builder {
@@ -199,7 +240,7 @@ impl Chunker {
         let mut revision = None;
         while let Some(batch) = self.waiting.front() {
             let next = builder.last().index + 1;
-            if batch.entries[0].index > next || !builder.takes(batch.time) || builder.len() >= CHUNK_BYTES {
+            if batch.first_index() > next || !builder.takes(batch.time) || builder.len() >= CHUNK_BYTES {
                 break;
             }
             let new = batch.entries.iter().filter(|entry| entry.index >= next);
@@ -236,15 +277,13 @@ impl Chunker {
             }
             builder.push(time, &redacted(entry));
         }
+
         // The WAL does not record revisions. The store's current revision can be used for the chunk only if the chunk
         // ends with the last applied entry.
-        let point = shipping.tap.applied_position(&*shipping.host);
-        let revision =
-            point.filter(|(position, _)| *position == builder.last()).map(|(_, revision)| revision);
+        let revision = match shipping.tap.applied_position(&*shipping.host) {
+            Some((applied, revision)) if applied == builder.last() => Some(revision),
+            Some(_) | None => None,
+        };
         (builder, revision)
     }
-}
-
-fn last_index(batch: &Batch) -> u64 {
-    batch.entries.last().map_or(0, |entry| entry.index)
 }

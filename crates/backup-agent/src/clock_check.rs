@@ -15,20 +15,32 @@ const STEADY_PERIOD: Duration = Duration::from_secs(3600);
 /// Remembers the last jump of the wall clock.
 #[derive(Default)]
 pub struct ClockCheck {
-    /// The monotonic time of the last jump, and the wall clock's offset from the monotonic clock at that time, in
-    /// milliseconds.
-    since: Cell<Option<(Duration, i128)>>,
+    /// The first reading counts as a jump too.
+    last_jump: Cell<Option<Jump>>,
+}
+
+#[derive(Clone, Copy)]
+struct Jump {
+    /// The monotonic time.
+    at: Duration,
+    /// How far the wall clock was ahead of the monotonic clock afterwards.
+    offset_ms: i128,
 }
 
 impl ClockCheck {
     /// Takes a reading of the monotonic clock and the wall clock. Returns whether the wall clock has not jumped for an
     /// hour.
     pub fn is_steady(&self, now: Duration, time: Moment) -> bool {
-        let ahead = i128::from(time.0) - now.as_millis() as i128;
-        let is_same = |(_, before): &(Duration, i128)| before.abs_diff(ahead) < STEADY_PERIOD.as_millis();
-        let last = self.since.get().filter(is_same).unwrap_or((now, ahead));
-        self.since.set(Some(last));
-        now.saturating_sub(last.0) >= STEADY_PERIOD
+        let offset_ms = i128::from(time.0) - now.as_millis() as i128;
+        match self.last_jump.get() {
+            Some(jump) if jump.offset_ms.abs_diff(offset_ms) < STEADY_PERIOD.as_millis() => {
+                now.saturating_sub(jump.at) >= STEADY_PERIOD
+            }
+            Some(_) | None => {
+                self.last_jump.set(Some(Jump { at: now, offset_ms }));
+                false
+            }
+        }
     }
 }
 

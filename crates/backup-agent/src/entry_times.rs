@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use backend::Backend;
 use backup::Moment;
-use env::{Clock, Disk, OpenMode};
+use env::{Clock, Disk};
 use parking_lot::Mutex;
 
-use crate::Host;
 use crate::tap::wall_clock;
+use crate::{Host, local_record};
 
 /// The interval between two samples.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -54,6 +54,7 @@ impl Sampler {
     /// regardless of the state of the object storage.
     pub fn start(backend: Backend, host: &dyn Host, member_dir: &Path) -> Arc<Self> {
         let file = File::new(host.disk().clone(), member_dir);
+        // Without the saved samples, the bounds are only wider.
         let times = Mutex::new(EntryTimes {
             samples: file.read().unwrap_or_default(),
             recovered_index: host.recovered_index(),
@@ -83,11 +84,13 @@ impl Sampler {
         self.times.lock().record(self.backend.consistent_position().index, wall_clock(&*self.clock));
     }
 
+    /// Writes the file if an entry has waited for `backlog_ms`, and deletes it otherwise.
     fn save(&self, backlog_ms: u64) {
         let samples = self.times.lock().samples.clone();
-        let oldest = samples.iter().find(|(index, _)| *index > samples[0].0);
+        // The first index is that of an uploaded entry.
+        let oldest_waiting = samples.iter().find(|(index, _)| *index > samples[0].0);
         let has_backlog =
-            oldest.is_some_and(|(_, time)| time.0.abs_diff(wall_clock(&*self.clock).0) >= backlog_ms);
+            oldest_waiting.is_some_and(|(_, time)| time.0.abs_diff(wall_clock(&*self.clock).0) >= backlog_ms);
 
         // Errors are ignored. Without the file, the bounds are only wider after a restart.
         let _ = if has_backlog { self.file.write(&samples) } else { self.file.remove() };
@@ -100,17 +103,14 @@ impl EntryTimes {
         if index < self.recovered_index || self.samples.back().is_some_and(|(last, _)| *last > index) {
             return;
         }
+        // If the index has two samples already, the new one replaces the later.
         if self.samples.iter().nth_back(1).is_some_and(|(first_seen, _)| *first_seen == index) {
             self.samples.pop_back();
         }
 
         self.samples.push_back((index, now));
         if self.samples.len() > MAX_SAMPLES {
-            let mut keep = false;
-            self.samples.retain(|_| {
-                keep = !keep;
-                keep
-            });
+            self.samples = self.samples.iter().copied().step_by(2).collect();
         }
     }
 
@@ -140,12 +140,10 @@ impl File {
     }
 
     fn read(&self) -> io::Result<VecDeque<(u64, Moment)>> {
-        let file = self.disk.open(&self.path, OpenMode::Read)?;
-        let mut bytes = vec![0; usize::try_from(file.len()?).unwrap_or_default()];
-        let count = file.read_at(&mut bytes, 0)?;
+        let bytes = local_record::read_file(&*self.disk, &self.path)?;
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let sample = |bytes: &[u8]| (number(&bytes[..8]), Moment(number(&bytes[8..])));
-        Ok(bytes[..count].chunks_exact(SAMPLE_BYTES).map(sample).collect())
+        Ok(bytes.chunks_exact(SAMPLE_BYTES).map(sample).collect())
     }
 
     fn write(&self, samples: &VecDeque<(u64, Moment)>) -> io::Result<()> {

@@ -95,12 +95,16 @@ impl FullUploader {
         let Self { options, backend, clock, destination, baseline, closing } = self;
         let mut closing = closing.subscribe();
         step(&mut closing, destination.check_expected(&options.store)).await?;
-        let take = move || snapshot.map_or_else(|| DbSnapshot::take(&backend, &*clock), Ok);
-        let DbSnapshot { snapshot, time } = tokio::task::spawn_blocking(take).await??;
-        let (index, revision) = (snapshot.position().index, snapshot.revision());
+
+        let DbSnapshot { snapshot, time } = match snapshot {
+            Some(snapshot) => snapshot,
+            None => tokio::task::spawn_blocking(move || DbSnapshot::take(&backend, &*clock)).await??,
+        };
         let encrypted = !options.recipients.is_empty();
-        let name = FullName { line: timeline, index, revision, time, encrypted };
-        let sealer = encrypted.then(|| Sealer::new(&options.recipients)).transpose()?;
+        let index = snapshot.position().index;
+        let name = FullName { line: timeline, index, revision: snapshot.revision(), time, encrypted };
+        let sealer = if encrypted { Some(Sealer::new(&options.recipients)?) } else { None };
+
         let mut upload = step(&mut closing, options.store.upload(Name::Full(name))).await?;
         let (send, mut pieces) = mpsc::channel(PIECES_AHEAD);
         let packing = tokio::task::spawn_blocking(move || pack(snapshot, sealer, &send));
@@ -116,6 +120,7 @@ impl FullUploader {
             upload.abort().await;
             return Err(error);
         }
+
         tokio::time::timeout(FINISH_TIMEOUT, upload.finish())
             .await
             .map_err(|_| FullBackupError::Stalled)??;
@@ -136,6 +141,8 @@ async fn step<T, E: Into<FullBackupError>>(
     }
 }
 
+/// Compresses and encrypts the snapshot, and sends it in pieces. Sending fails if the upload was aborted, which is
+/// reported there.
 fn pack(
     snapshot: backend::Snapshot,
     mut sealer: Option<Sealer>,
@@ -145,16 +152,23 @@ fn pack(
     loop {
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         packed.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-        let is_last = piece.is_empty();
-        let piece = match (&mut sealer, is_last) {
-            (None, _) => piece,
-            (Some(sealer), false) => sealer.push(&piece)?,
-            (Some(_), true) => sealer.take().map_or(Ok(Vec::new()), Sealer::finish)?,
-        };
-        // Sending fails if the upload was aborted.
-        if send.blocking_send(piece).is_err() || is_last {
+        if piece.is_empty() {
+            break;
+        }
+
+        if let Some(sealer) = &mut sealer {
+            piece = sealer.push(&piece)?;
+        }
+        if send.blocking_send(piece).is_err() {
             return Ok(());
         }
         env::scheduler::yield_cpu();
     }
+
+    let last = match sealer {
+        Some(sealer) => sealer.finish()?,
+        None => Vec::new(),
+    };
+    let _ = send.blocking_send(last);
+    Ok(())
 }

@@ -16,13 +16,18 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Watches the connection to the member that holds the claim (the right to upload backups).
 pub struct HolderLink {
     host: Arc<dyn Host>,
-    /// Set while this member has no connection to the member that holds the upload claim. The fields are that member's
-    /// ID, the time at which the disconnection was noticed, and a tracker that shows whether this member has reached a
-    /// leader since then.
-    down: Option<(MemberId, Duration, LeaderContact)>,
+    /// Set while this member has no connection to the holder.
+    down: Option<Disconnection>,
     /// Whether a missing connection means that the member holding the upload claim has failed. This is false after
     /// another member has taken the claim from this member, until the two members are connected again.
     is_conclusive: bool,
+}
+
+struct Disconnection {
+    holder: MemberId,
+    noticed_at: Duration,
+    /// Shows whether this member has reached a leader since then.
+    contact: LeaderContact,
 }
 
 impl HolderLink {
@@ -34,22 +39,30 @@ impl HolderLink {
     /// ignored until the two members have been connected again. Otherwise two members that cannot reach each other
     /// would keep taking the claim from each other.
     pub fn displaced(&mut self) {
-        (self.down, self.is_conclusive) = (None, false);
+        self.down = None;
+        self.is_conclusive = false;
     }
 
     /// Returns whether `holder` is disconnected although this member is in contact with a quorum.
     pub fn is_gone(&mut self, holder: MemberId) -> bool {
         if self.host.is_connected(holder) {
-            (self.down, self.is_conclusive) = (None, true);
+            self.down = None;
+            self.is_conclusive = true;
             return false;
         }
         if !self.is_conclusive {
             return false;
         }
-        self.down.take_if(|(member, ..)| *member != holder);
-        let begin = || (holder, self.host.now(), LeaderContact::new(self.host.clone()));
-        let (_, since, contact) = self.down.get_or_insert_with(begin);
-        contact.poll();
-        contact.has_applied_all_before(*since + GRACE_PERIOD)
+
+        if self.down.as_ref().is_some_and(|down| down.holder != holder) {
+            self.down = None;
+        }
+        let down = self.down.get_or_insert_with(|| Disconnection {
+            holder,
+            noticed_at: self.host.now(),
+            contact: LeaderContact::new(self.host.clone()),
+        });
+        down.contact.poll();
+        down.contact.has_applied_all_before(down.noticed_at + GRACE_PERIOD)
     }
 }

@@ -6,7 +6,9 @@ use backup::store::Store;
 use backup::{Moment, Plan, Target};
 use futures_util::StreamExt as _;
 use proto::retcdpb::BackupReadResponse;
-use tokio::sync::mpsc::Sender;
+
+use crate::request_error::RequestError;
+use crate::rpc::Pages;
 
 const PAGE_BYTES: usize = 512 << 10;
 
@@ -29,14 +31,14 @@ pub async fn revisions_at(
     plan: &Plan,
     time: Moment,
     sampled: Option<i64>,
-) -> Result<(i64, i64), String> {
+) -> Result<(i64, i64), RequestError> {
     let mut spans = Vec::new();
     if let Some((last, earlier)) = plan.logs.split_last() {
         let named = earlier.iter().map(|log| log.name);
         spans.extend(named.map(|name| Span { first: name.time, last: name.time, revision: name.revision }));
         let name = Name::Log(last.name);
-        for chunk in Chunks::new(store.get(&name).await.map_err(|error| error.to_string())?) {
-            let header = chunk.map_err(|error| format!("{name}: {error}"))?.header;
+        for chunk in Chunks::new(store.get(&name).await?) {
+            let header = chunk.map_err(|source| RequestError::Chunk { object: name.clone(), source })?.header;
             if header.last.index > plan.full.name.index {
                 spans.push(Span {
                     first: header.provenance.earliest(header.first_time),
@@ -46,10 +48,12 @@ pub async fn revisions_at(
             }
         }
     }
+
     let (earliest, latest) = bounds(plan.full.name.revision, &spans, time);
-    Ok(sampled
-        .filter(|sampled| (earliest..=latest).contains(sampled))
-        .map_or((earliest, latest), |sampled| (sampled, sampled)))
+    match sampled {
+        Some(sampled) if (earliest..=latest).contains(&sampled) => Ok((sampled, sampled)),
+        Some(_) | None => Ok((earliest, latest)),
+    }
 }
 
 /// Returns the bounds of the revision at `time`. `start` is the revision before the first span.
@@ -64,21 +68,17 @@ fn bounds(start: i64, spans: &[Span], time: Moment) -> (i64, i64) {
 
 /// Sends the objects of a plan to the client. Log objects are sent first, because archive maintenance may merge and
 /// delete them in the meantime.
-pub async fn send_objects(
-    store: &Store,
-    plan: &Plan,
-    pages: &Sender<Result<BackupReadResponse, String>>,
-) -> Result<(), String> {
+pub async fn send_objects(store: &Store, plan: &Plan, pages: &Pages) -> Result<(), RequestError> {
     let mark_index = if let Target::Index(index) = plan.target { index } else { 0 };
     for name in plan.logs.iter().map(|log| Name::Log(log.name)).chain([Name::Full(plan.full.name)]) {
-        let mut pieces = store.stream(&name).await.map_err(|error| error.to_string())?;
+        let mut pieces = store.stream(&name).await?;
         while let Some(piece) = pieces.next().await {
-            let mut piece = piece.map_err(|error| error.to_string())?;
+            let mut piece = piece?;
             while !piece.is_empty() {
                 let data = piece.split_to(piece.len().min(PAGE_BYTES));
                 let page =
                     BackupReadResponse { object: name.to_string(), data, mark_index, ..Default::default() };
-                pages.send(Ok(page)).await.map_err(|_| "the client has disconnected")?;
+                pages.send(Ok(page)).await.map_err(|_| RequestError::Disconnected)?;
             }
         }
     }

@@ -23,7 +23,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Sends ReadIndex requests and polls for their responses, without blocking.
 pub struct LeaderContact {
     host: Arc<dyn Host>,
+    /// When the unanswered request was sent, and its response.
     pending: Option<(Timestamp, oneshot::Receiver<()>)>,
+    /// When the next request is due.
     next: Duration,
     /// The Raft term at the last poll.
     term: u64,
@@ -43,8 +45,14 @@ struct Timestamp {
 impl LeaderContact {
     /// Creates a tracker that has no confirmation from a leader yet.
     pub fn new(host: Arc<dyn Host>) -> Self {
-        let (known, confirmed_until) = (Timestamp::default(), Moment::default());
-        Self { host, pending: None, next: Duration::ZERO, term: 0, known, confirmed_until }
+        Self {
+            host,
+            pending: None,
+            next: Duration::ZERO,
+            term: 0,
+            known: Timestamp::default(),
+            confirmed_until: Moment::default(),
+        }
     }
 
     /// Collects the pending response if it has arrived, and sends the next request when it is due.
@@ -52,28 +60,42 @@ impl LeaderContact {
         self.confirmed_until = self.known.time;
         let now = Timestamp { at: self.host.now(), time: self.host.wall_clock() };
         if self.host.reads_locally() {
-            (self.pending, self.known) = (None, now);
+            self.pending = None;
+            self.known = now;
             return;
         }
         if self.host.leader() == MemberId(0) {
-            (self.pending, self.next) = (None, Duration::ZERO);
-            return;
+            return self.start_over();
         }
+
         // After a term change, send a new request, because the previous leader may never answer the pending one.
-        if std::mem::replace(&mut self.term, self.host.term()) != self.term {
-            (self.pending, self.next) = (None, Duration::ZERO);
+        let term = self.host.term();
+        if term != self.term {
+            self.term = term;
+            self.start_over();
         }
-        if let Some((pending, confirmed)) = &mut self.pending {
-            match confirmed.try_recv() {
-                Ok(()) => (self.known, self.next) = (*pending, pending.at + INTERVAL),
-                Err(TryRecvError::Empty) if now.at.saturating_sub(pending.at) < READ_INDEX_TIMEOUT => return,
+
+        if let Some((sent, response)) = &mut self.pending {
+            match response.try_recv() {
+                Ok(()) => {
+                    self.known = *sent;
+                    self.next = sent.at + INTERVAL;
+                }
+                Err(TryRecvError::Empty) if now.at.saturating_sub(sent.at) < READ_INDEX_TIMEOUT => return,
                 Err(_) => self.next = now.at + RETRY_DELAY,
             }
             self.pending = None;
         }
+
         if now.at >= self.next {
             self.pending = Some((now, self.host.read_index()));
         }
+    }
+
+    /// Abandons the pending request, and makes the next one due at once.
+    fn start_over(&mut self) {
+        self.pending = None;
+        self.next = Duration::ZERO;
     }
 
     /// Returns whether this member has applied everything that was committed before `at` on the monotonic clock.

@@ -15,6 +15,8 @@
 //! The server describes the member with a [`MemberSetup`] and implements [`Host`]. The crate `backup` defines the
 //! archive's format.
 //!
+//! Assertions run only where a panic is contained, so a failed one stops the backup and not the member.
+//!
 //! Terms:
 //! - The *shipper* is the one member that currently uploads. It holds the *claim*, a record in the archive that it
 //!   renews like a lease. The other members stand by to take over.
@@ -43,6 +45,7 @@ mod memory_guard;
 pub mod panics;
 mod rate;
 mod repair_source;
+mod request_error;
 mod revision_times;
 mod rpc;
 mod scratch_restore;
@@ -147,24 +150,20 @@ impl Settings {
         if config.url.is_empty() {
             return Ok(None);
         }
-        let keys = config.encrypt_to.iter().filter(|key| !key.is_empty());
-        let recipients = keys.map(|key| {
-            let is_private = key.to_uppercase().contains("AGE-SECRET-KEY");
-            let shown = if is_private { "AGE-SECRET-KEY-***" } else { key };
-            key.trim().parse().map_err(|source| SettingsError::Key { key: shown.to_owned(), source })
-        });
-        let recipients = recipients.collect::<Result<Vec<Recipient>, _>>()?;
-        if recipients.is_empty() && !config.encrypt_to.is_empty() {
-            return Err(SettingsError::NoKey);
-        }
-        let verify = (!config.verify_schedule.is_empty()).then(|| config.verify_schedule.parse());
-        let verify: Option<Schedule> = verify.transpose().map_err(SettingsError::VerifySchedule)?;
+
+        let recipients = parse_recipients(&config.encrypt_to)?;
+        let verify_schedule: Option<Schedule> = match config.verify_schedule.as_str() {
+            "" => None,
+            text => Some(text.parse().map_err(SettingsError::VerifySchedule)?),
+        };
+        let cannot_verify = verify_schedule.is_some() && !recipients.is_empty();
         check_url(&config.url)?;
+
         Ok(Some(Self {
             url: config.url.clone(),
             store: None,
-            cannot_verify: verify.is_some() && !recipients.is_empty(),
-            verify_schedule: verify.filter(|_| recipients.is_empty()),
+            cannot_verify,
+            verify_schedule: if cannot_verify { None } else { verify_schedule },
             recipients,
             policy: Policy::parse(&config.retention, &config.keep)?,
             full_schedule: config.full_schedule.parse().map_err(SettingsError::Schedule)?,
@@ -181,18 +180,33 @@ impl Settings {
     }
 }
 
+/// Parses the values of `--backup-encrypt-to`.
+fn parse_recipients(keys: &[String]) -> Result<Vec<Recipient>, SettingsError> {
+    let mut recipients = Vec::new();
+    for key in keys.iter().filter(|key| !key.is_empty()) {
+        let is_private = key.to_uppercase().contains("AGE-SECRET-KEY");
+        let shown = if is_private { "AGE-SECRET-KEY-***" } else { key };
+        recipients
+            .push(key.trim().parse().map_err(|source| SettingsError::Key { key: shown.to_owned(), source })?);
+    }
+
+    if recipients.is_empty() && !keys.is_empty() {
+        return Err(SettingsError::NoKey);
+    }
+    Ok(recipients)
+}
+
 impl From<Options> for Settings {
     fn from(options: Options) -> Self {
         let Options { store, interval, full_schedule, verify_schedule, spool_bytes, recipients, policy } =
             options;
-        let (url, store, cannot_verify) = (store.url().to_owned(), Some(store), false);
         Self {
-            url,
-            store,
+            url: store.url().to_owned(),
+            store: Some(store),
             interval,
             full_schedule,
             verify_schedule,
-            cannot_verify,
+            cannot_verify: false,
             spool_bytes,
             recipients,
             policy,

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::full_backup::FullBackupError;
+use crate::request_error::RequestError;
 use crate::shipper::Shipping;
 use crate::status::Operation;
 
@@ -43,6 +44,12 @@ struct RunningPass {
     prunes: bool,
 }
 
+/// A verification in progress.
+struct RunningVerification {
+    task: JoinHandle<Result<(), RequestError>>,
+    started: Duration,
+}
+
 /// The running background tasks, and the times at which they are next due.
 pub struct Maintenance {
     /// Whether the timeline has a full backup. Without one, its log entries cannot be restored.
@@ -70,8 +77,7 @@ pub struct Maintenance {
     keeps_everything: bool,
     /// The members that were last logged as having different settings.
     different: Vec<String>,
-    /// The running verification, and when it started.
-    running_verification: Option<(JoinHandle<Result<(), String>>, Duration)>,
+    running_verification: Option<RunningVerification>,
     /// `None` if verification is disabled.
     next_verification: Option<Duration>,
     stopping: watch::Receiver<bool>,
@@ -131,10 +137,16 @@ impl Maintenance {
             self.poll_full_backup(shipping, timeline).await;
         }
 
-        let is_needed = !self.has_full || shipping.has_offline_change();
-        if let Some(running_full) = self.running_full.take().filter(|_| is_needed) {
+        if self.is_full_backup_needed(shipping)
+            && let Some(running_full) = self.running_full.take()
+        {
             let _ = running_full.await;
         }
+    }
+
+    /// Returns whether the archived entries cannot be restored without a new full backup of this member.
+    fn is_full_backup_needed(&self, shipping: &Shipping) -> bool {
+        !self.has_full || shipping.has_offline_change()
     }
 
     /// Handles the results of finished tasks, and starts those that are due. `stored` is the last archived index.
@@ -145,100 +157,132 @@ impl Maintenance {
     }
 
     async fn poll_full_backup(&mut self, shipping: &Shipping, timeline: u64) {
-        let (now, reporter) = (shipping.host.now(), &shipping.reporter);
-        if let Some(running_full) = self.running_full.take_if(|running_full| running_full.is_finished()) {
-            match running_full.await.unwrap_or_else(|panic| Err(panic.into())) {
-                Ok(name) => {
-                    reporter.full_stored(&name);
-                    if !self.has_full {
-                        reporter.include_first_full(name.time);
-                    }
-                    (self.last_full_index, self.has_full, self.failures) = (name.index, true, 0);
-                    let is_enough = name.index >= self.required_index;
-                    self.next_full =
-                        if is_enough { now + shipping.until_full_backup(Some(name.time)) } else { now };
-                    if is_enough && reporter.clear_error(Operation::Gap) {
-                        reporter.set_window_start(Some(name.time));
-                    }
-                }
+        let now = shipping.host.now();
+        if let Some(finished) = self.running_full.take_if(|running_full| running_full.is_finished()) {
+            match finished.await.unwrap_or_else(|panic| Err(panic.into())) {
+                Ok(name) => self.finish_full_backup(shipping, &name, now),
                 Err(error) => {
-                    reporter.report_error(Operation::Full, &error.to_string());
+                    shipping.reporter.report_error(Operation::Full, &error.to_string());
                     self.next_full = now + backoff(self.failures);
                     self.failures = self.failures.saturating_add(1);
                 }
             }
         }
-        let is_too_late = shipping.is_stopping() && self.has_full && !shipping.has_offline_change();
+
+        let is_too_late = shipping.is_stopping() && !self.is_full_backup_needed(shipping);
         if self.running_full.is_some() || now < self.next_full || is_too_late {
             return;
         }
+
         if !self.keeps_everything && shipping.backend.consistent_position().index == self.last_full_index {
             // Nothing was applied since the last full backup, so a new one would be identical. Skip it, and report the
             // existing backup as current.
             let time = shipping.host.wall_clock();
-            reporter.set_last_full(time);
+            shipping.reporter.set_last_full(time);
             self.next_full = now + shipping.until_full_backup(Some(time));
             return;
         }
-        self.running_full = Some(tokio::spawn(
-            shipping.full_uploader.clone().upload(shipping.tap.take_initial_snapshot(), timeline),
-        ));
+
+        let upload = shipping.full_uploader.clone().upload(shipping.tap.take_initial_snapshot(), timeline);
+        self.running_full = Some(tokio::spawn(upload));
+    }
+
+    fn finish_full_backup(&mut self, shipping: &Shipping, name: &FullName, now: Duration) {
+        let reporter = &shipping.reporter;
+        reporter.full_stored(name);
+        if !self.has_full {
+            reporter.include_first_full(name.time);
+        }
+        self.has_full = true;
+        self.last_full_index = name.index;
+        self.failures = 0;
+
+        if name.index < self.required_index {
+            // The snapshot is from before the newest gap, so another one is needed.
+            self.next_full = now;
+            return;
+        }
+
+        self.next_full = now + shipping.until_full_backup(Some(name.time));
+        let had_gap = reporter.clear_error(Operation::Gap);
+        if had_gap {
+            reporter.set_window_start(Some(name.time));
+        }
     }
 
     /// Handles a finished maintenance pass, and starts the next one when it is due. A failed pass wastes space but
     /// loses no data.
     async fn poll_pass(&mut self, shipping: &Shipping, timeline: u64, stored: u64) {
-        let (now, time) = (shipping.host.now(), shipping.host.wall_clock());
+        let now = shipping.host.now();
         if let Some(RunningPass { task, expected, prunes, .. }) =
             self.running_pass.take_if(|pass| pass.task.is_finished())
         {
-            let pass = task.await.map_err(|panic| format!("internal error: {panic}"));
-            match pass.and_then(|pass| pass.map_err(|error| error.to_string())) {
-                Ok((pass, combined)) => {
+            match task.await {
+                Ok(Ok((pass, combined))) => {
                     self.compare_settings(shipping, combined);
-                    self.finish_pass(shipping, timeline, pass, expected, prunes);
-                }
-                Err(error) => {
-                    shipping.reporter.report_error(Operation::Maintenance, &error);
-                    (self.next_pass, self.new_objects) = (now + 2 * RETRY_DELAY, OBJECTS_PER_PASS);
-                    if prunes {
-                        (self.next_prune, self.prune_error) = (now + PRUNE_DELAY, Some(error));
+                    self.finish_pass(shipping, &pass, prunes);
+                    if let Some(catalog) = &pass.catalog {
+                        self.check_restorable(shipping, catalog, timeline, expected);
                     }
                 }
+                Ok(Err(error)) => self.fail_pass(shipping, error.to_string(), prunes),
+                Err(panic) => self.fail_pass(shipping, format!("internal error: {panic}"), prunes),
             }
         }
-        if let Some(running_pass) = &self.running_pass {
-            return check_duration(
-                shipping,
-                Operation::Maintenance,
-                "archive maintenance",
-                running_pass.started,
-            );
+        if let Some(pass) = &self.running_pass {
+            return check_duration(shipping, Operation::Maintenance, "archive maintenance", pass.started);
         }
-        let (is_hourly, is_steady) = (now >= self.next_prune, shipping.clock_check.is_steady(now, time));
-        let is_due = is_hourly || self.new_objects >= OBJECTS_PER_PASS || shipping.options.is_directory();
-        if !is_due || now < self.next_pass || shipping.is_stopping() {
+
+        // The clock is read in every round, so that no jump goes unnoticed.
+        let time = shipping.host.wall_clock();
+        let is_clock_steady = shipping.clock_check.is_steady(now, time);
+        let is_prune_due = now >= self.next_prune;
+        let is_merge_due = self.new_objects >= OBJECTS_PER_PASS || shipping.options.is_directory();
+        if !(is_prune_due || is_merge_due) || now < self.next_pass || shipping.is_stopping() {
             return;
         }
-        if is_hourly {
+
+        if is_prune_due {
             self.next_prune = now + PRUNE_INTERVAL;
         }
-        let (store, prunes) = (shipping.options.store.clone(), is_hourly && is_steady);
-        let (settings, own, members) = (shipping.settings(), shipping.member, shipping.host.members());
+        self.start_pass(shipping, time, stored, is_prune_due && is_clock_steady);
+    }
+
+    /// Starts a pass at the wall-clock time `time`. It deletes expired objects only if it `prunes`.
+    fn start_pass(&mut self, shipping: &Shipping, time: Moment, stored: u64, prunes: bool) {
+        assert!(self.running_pass.is_none(), "two passes must not merge and delete the same objects");
+
+        let now = shipping.host.now();
+        let store = shipping.options.store.clone();
+        let settings = shipping.settings();
+        let own = shipping.member;
+        let members = shipping.host.members();
         let removed = shipping.removed_members.clone();
         let task = tokio::spawn(async move {
             let combined = settings.combine(&store, own, &members, time).await?;
-            let policy = match prunes {
-                true => removed.extend_policy(&store, combined.policy, &members, now).await?,
-                false => combined.policy,
-            };
+            let mut policy = combined.policy;
+            if prunes {
+                policy = removed.extend_policy(&store, policy, &members, now).await?;
+            }
             Ok((maintain(&store, &policy, time, prunes).await?, combined))
         });
-        // Set the index up to which the pass must find the archive restorable. Use 0, which disables the check, while
-        // the timeline still waits for its first full backup or for the full backup that follows a known gap.
-        let expected = if self.has_full && self.last_full_index >= self.required_index { stored } else { 0 };
-        (self.running_pass, self.new_objects) =
-            (Some(RunningPass { task, started: now, expected, prunes }), 0);
+
+        let awaits_full_backup = !self.has_full || self.last_full_index < self.required_index;
+        let expected = if awaits_full_backup { 0 } else { stored };
+        self.running_pass = Some(RunningPass { task, started: now, expected, prunes });
+        self.new_objects = 0;
+    }
+
+    /// Reports a failed pass, and schedules another attempt.
+    fn fail_pass(&mut self, shipping: &Shipping, error: String, was_pruning: bool) {
+        let now = shipping.host.now();
+        shipping.reporter.report_error(Operation::Maintenance, &error);
+        self.next_pass = now + 2 * RETRY_DELAY;
+        self.new_objects = OBJECTS_PER_PASS;
+        if was_pruning {
+            self.next_prune = now + PRUNE_DELAY;
+            self.prune_error = Some(error);
+        }
     }
 
     /// Reports the members whose settings differ from this member's.
@@ -265,47 +309,51 @@ impl Maintenance {
         self.new_objects = OBJECTS_PER_PASS;
     }
 
-    /// Reports the result of a successful pass, and requests a full backup if the pass found a gap.
-    fn finish_pass(
-        &mut self,
-        shipping: &Shipping,
-        timeline: u64,
-        pass: Pass,
-        expected: u64,
-        has_pruned: bool,
-    ) {
-        let (now, reporter) = (shipping.host.now(), &shipping.reporter);
+    /// Reports the result of a successful pass, and schedules the next one.
+    fn finish_pass(&mut self, shipping: &Shipping, pass: &Pass, has_pruned: bool) {
+        let now = shipping.host.now();
         self.next_pass = now + PASS_INTERVAL;
         if pass.has_more {
             self.new_objects = OBJECTS_PER_PASS;
         }
+
         if has_pruned {
             // Ignore failed deletions if retention is unlimited. Such a setup leaves deletion to the object storage, so
             // the member's credentials may not permit deleting.
-            let undeleted = pass.undeleted.filter(|_| shipping.options.policy.window.is_some());
-            self.prune_error = undeleted.map(|error| error.to_string());
+            self.prune_error = match &pass.undeleted {
+                Some(error) if shipping.options.policy.window.is_some() => Some(error.to_string()),
+                Some(_) | None => None,
+            };
             if pass.has_more {
                 self.next_prune = now + PRUNE_DELAY;
             }
         }
+
         match &self.prune_error {
-            Some(error) => reporter.report_error(Operation::Maintenance, error),
-            None => _ = reporter.clear_error(Operation::Maintenance),
+            Some(error) => shipping.reporter.report_error(Operation::Maintenance, error),
+            None => _ = shipping.reporter.clear_error(Operation::Maintenance),
         }
         for object in &pass.damaged {
             log::warn!("a log object in the archive is damaged",
                 "url" => shipping.options.store.url(), "object" => object.to_string());
         }
-        let Some(catalog) = pass.catalog.filter(|catalog| expected > 0 && catalog.lists_end_of(timeline))
-        else {
+    }
+
+    /// Updates the restorable period from a pass's listing, and requests a full backup unless it reaches `expected`.
+    fn check_restorable(&mut self, shipping: &Shipping, catalog: &Catalog, timeline: u64, expected: u64) {
+        if expected == 0 || !catalog.lists_end_of(timeline) {
             return;
-        };
-        let run = catalog.runs(timeline).last().copied();
-        reporter.set_window_start(window_start(&catalog, timeline, reporter.report().window_start));
-        catalog.fulls(timeline).last().into_iter().for_each(|full| reporter.set_last_full(full.name.time));
+        }
+
+        let reporter = &shipping.reporter;
+        reporter.set_window_start(window_start(catalog, timeline, reporter.report().window_start));
+        if let Some(full) = catalog.fulls(timeline).last() {
+            reporter.set_last_full(full.name.time);
+        }
+
         // If objects were deleted or damaged, the newest entries cannot be replayed on the last full backup, so a new
         // one is needed.
-        let reached = run.map_or(0, |run| run.to.index);
+        let reached = catalog.runs(timeline).last().map_or(0, |run| run.to.index);
         if reached < expected {
             reporter.report_gap(reached + 1, expected);
             self.last_full_index = 0;
@@ -314,25 +362,25 @@ impl Maintenance {
     }
 
     async fn poll_verification(&mut self, shipping: &Shipping, timeline: u64) {
-        let (now, reporter) = (shipping.host.now(), &shipping.reporter);
-        if let Some((running_verification, _)) =
-            self.running_verification.take_if(|(running_verification, _)| running_verification.is_finished())
-        {
-            match running_verification.await {
+        let now = shipping.host.now();
+        let reporter = &shipping.reporter;
+        if let Some(finished) = self.running_verification.take_if(|running| running.task.is_finished()) {
+            match finished.task.await {
                 Ok(Ok(())) => reporter.verified(shipping.host.wall_clock()),
-                Ok(Err(error)) => reporter.report_error(Operation::Verify, &error),
+                Ok(Err(error)) => reporter.report_error(Operation::Verify, &error.to_string()),
                 Err(panic) => reporter.report_error(Operation::Verify, &format!("internal error: {panic}")),
             }
             self.next_verification = shipping.until_verification().map(|wait| now + wait);
         }
-        if let Some((_, started)) = self.running_verification {
-            return check_duration(shipping, Operation::Verify, "verification", started);
+        if let Some(running) = &self.running_verification {
+            return check_duration(shipping, Operation::Verify, "verification", running.started);
         }
+
         let is_due = self.next_verification.is_some_and(|next| now >= next);
         if is_due && self.has_full && !shipping.is_stopping() {
             let scratch_restore = shipping.scratch_restore.clone();
-            self.running_verification =
-                Some((tokio::task::spawn_blocking(move || scratch_restore.verify(timeline)), now));
+            let task = tokio::task::spawn_blocking(move || scratch_restore.verify(timeline));
+            self.running_verification = Some(RunningVerification { task, started: now });
         }
     }
 }
@@ -375,12 +423,17 @@ impl Drop for Maintenance {
     fn drop(&mut self) {
         // Do not abort the full backup if the member is stopping. The backup task then cancels itself, and needs to
         // keep running until it has aborted its multipart upload.
-        if let Some(running_full) =
-            self.running_full.as_ref().filter(|_| self.has_full && !*self.stopping.borrow())
+        let is_stopping = *self.stopping.borrow();
+        if let Some(running_full) = &self.running_full
+            && self.has_full
+            && !is_stopping
         {
             running_full.abort();
         }
-        self.running_pass.iter().for_each(|running_pass| running_pass.task.abort());
+
+        if let Some(pass) = &self.running_pass {
+            pass.task.abort();
+        }
     }
 }
 

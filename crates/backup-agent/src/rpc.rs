@@ -8,14 +8,15 @@ use api::member::BackupCall;
 use backup::layout::{MarkName, Name};
 use backup::records::{self, Mark};
 use backup::store::{Created, Requests};
-use proto::retcdpb::{BackupMarkResponse, BackupNowResponse};
+use proto::retcdpb::{BackupMarkResponse, BackupNowResponse, BackupReadRequest, BackupReadResponse};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::{Sender, UnboundedReceiver};
 use tokio::time::Instant;
+use types::LogPosition;
 
 use crate::Host;
-use crate::destination::DestinationError;
 use crate::full_backup::FullUploader;
+use crate::request_error::RequestError;
 use crate::scratch_restore::ScratchRestore;
 use crate::shipper::Shipping;
 use crate::status::{Operation, Reporter};
@@ -33,6 +34,9 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(75);
 const MARK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The number of attempts to read a consistent index and revision before a mark fails.
 const MAX_POSITION_ATTEMPTS: usize = 5000;
+
+/// The response stream of `Backup.Read`. An error is sent as its message.
+pub type Pages = Sender<Result<BackupReadResponse, String>>;
 
 /// Receives the backup RPCs. It runs on the agent's supervisor thread, which never accesses the archive and so cannot
 /// hang.
@@ -80,61 +84,63 @@ impl Dispatcher {
         match call {
             BackupCall::Status(answer) => drop(answer.send(Ok(self.reporter.status()))),
             BackupCall::Now(answer) => {
-                drop(answer.send(self.on_worker(ArchiveHandler::take_full_backup).await))
+                let stored = self.on_worker(ArchiveHandler::take_full_backup).await;
+                drop(answer.send(stored.map_err(|error| error.to_string())));
             }
             BackupCall::Mark(name, answer) => {
                 let marked = match MarkName::new(&name) {
                     Some(name) => self.on_worker(|handler, timeline| handler.mark(timeline, name)).await,
-                    None => Err(format!(
-                        "{name:?}: a mark name must consist of 1 to 100 letters, digits, dots, dashes and underscores, and must not start with a dot"
-                    )),
+                    None => Err(RequestError::InvalidMarkName(name)),
                 };
-                drop(answer.send(marked));
+                drop(answer.send(marked.map_err(|error| error.to_string())));
             }
             BackupCall::Read(request, pages) => {
-                let to_caller = pages.clone();
-                let read = |handler: Arc<ArchiveHandler>, timeline| async move {
-                    let work =
-                        move || handler.scratch_restore.read(timeline, &handler.tap, &request, &to_caller);
-                    tokio::task::spawn_blocking(work).await.map_err(|panic| panic.to_string())?
-                };
+                let to_client = pages.clone();
+                let read = self.on_worker(|handler, timeline| handler.read(timeline, request, to_client));
                 // Send the error, or the client would take the pages so far for the complete result.
-                if let Err(error) = self.on_worker(read).await {
-                    let _ = pages.send(Err(error)).await;
+                if let Err(error) = read.await {
+                    drop(pages.send(Err(error.to_string())).await);
                 }
             }
         }
     }
 
     /// Runs `work` on the worker thread, with the timeline that this cluster writes.
-    async fn on_worker<T, F>(&self, work: impl FnOnce(Arc<ArchiveHandler>, u64) -> F) -> Result<T, String>
+    async fn on_worker<T, F>(
+        &self,
+        work: impl FnOnce(Arc<ArchiveHandler>, u64) -> F,
+    ) -> Result<T, RequestError>
     where
         T: Send + 'static,
-        F: Future<Output = Result<T, String>> + Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
     {
         let (handler, timeline) = self.wait_for_timeline().await?;
         let worker = handler.worker.clone();
-        worker
-            .spawn(work(handler, timeline))
-            .await
-            .map_err(|error| format!("internal error in the backup: {error}"))?
+        worker.spawn(work(handler, timeline)).await?
     }
 
     /// Waits until this member knows which timeline of the archive its cluster writes to, and returns the handler and
     /// that timeline. This takes a moment after startup. The function also waits until the timeline has log entries,
     /// because other members recognize their cluster's timeline by those entries.
-    async fn wait_for_timeline(&self) -> Result<(Arc<ArchiveHandler>, u64), String> {
+    async fn wait_for_timeline(&self) -> Result<(Arc<ArchiveHandler>, u64), RequestError> {
         let deadline = Instant::now() + ATTACH_TIMEOUT;
         while Instant::now() < deadline {
-            let status = self.reporter.status();
-            let handler = self.handler.get().filter(|_| status.line > 0 && status.stored_until > 0);
-            match (self.reporter.error(Operation::Progress), handler, self.reporter.error(Operation::Log)) {
-                (None, Some(handler), _) => return Ok((handler.clone(), status.line)),
-                (Some(error), ..) | (.., Some(error)) => return Err(error),
-                (None, None, None) => tokio::time::sleep(ATTACH_POLL_INTERVAL).await,
+            if let Some(error) = self.reporter.error(Operation::Progress) {
+                return Err(RequestError::BackupFailing(error));
             }
+
+            let status = self.reporter.status();
+            let is_attached = status.line > 0 && status.stored_until > 0;
+            if is_attached && let Some(handler) = self.handler.get() {
+                return Ok((handler.clone(), status.line));
+            }
+
+            if let Some(error) = self.reporter.error(Operation::Log) {
+                return Err(RequestError::BackupFailing(error));
+            }
+            tokio::time::sleep(ATTACH_POLL_INTERVAL).await;
         }
-        Err("this member has not attached to a timeline of the archive yet; check etcdctl backup status and try again".to_owned())
+        Err(RequestError::NotAttached)
     }
 }
 
@@ -156,40 +162,54 @@ impl ArchiveHandler {
         self.full_uploader.options.store.requests()
     }
 
-    async fn take_full_backup(self: Arc<Self>, timeline: u64) -> Result<BackupNowResponse, String> {
-        let name =
-            self.full_uploader.clone().upload(None, timeline).await.map_err(|error| error.to_string())?;
+    async fn take_full_backup(self: Arc<Self>, timeline: u64) -> Result<BackupNowResponse, RequestError> {
+        let name = self.full_uploader.clone().upload(None, timeline).await?;
         self.reporter.set_last_full(name.time);
         Ok(BackupNowResponse { object: name.to_string(), revision: name.revision })
     }
 
-    async fn mark(self: Arc<Self>, timeline: u64, name: MarkName) -> Result<BackupMarkResponse, String> {
-        let mut attempts = 0;
-        let (position, revision) = loop {
-            match self.tap.applied_position(&*self.host) {
-                Some(point) => break point,
-                None if attempts == MAX_POSITION_ATTEMPTS => {
-                    return Err("this member is too busy to create a mark; try again".to_owned());
-                }
-                None => attempts += 1,
-            }
-            tokio::time::sleep(POSITION_POLL_INTERVAL).await;
-        };
+    async fn read(
+        self: Arc<Self>,
+        timeline: u64,
+        request: BackupReadRequest,
+        pages: Pages,
+    ) -> Result<(), RequestError> {
+        tokio::task::spawn_blocking(move || self.scratch_restore.read(timeline, &self.tap, &request, &pages))
+            .await?
+    }
+
+    async fn mark(
+        self: Arc<Self>,
+        timeline: u64,
+        name: MarkName,
+    ) -> Result<BackupMarkResponse, RequestError> {
+        let (position, revision) = self.wait_between_entries().await?;
         let mark = Mark { line: timeline, index: position.index, revision, time: self.host.wall_clock() };
-        let (store, object) = (&self.full_uploader.options.store, Name::Mark(name.clone()));
+
+        let store = &self.full_uploader.options.store;
+        let object = Name::Mark(name.clone());
         let create = async {
             self.full_uploader.destination.check_expected(store).await?;
-            Ok::<_, DestinationError>(store.create(&object, records::write(&mark)).await?)
+            Ok::<_, RequestError>(store.create(&object, records::write(&mark)).await?)
         };
-        let created = tokio::time::timeout(MARK_TIMEOUT, create).await;
-        // Keep the words "nobody knows" and " already" in the errors below, because the Kubernetes operator matches
-        // them.
-        let timed_out = |_| {
-            format!("{} did not respond in time, so nobody knows whether {object} was created", store.url())
+        let Ok(created) = tokio::time::timeout(MARK_TIMEOUT, create).await else {
+            return Err(RequestError::MarkTimeout { url: store.url().to_owned(), object: object.clone() });
         };
-        match created.map_err(timed_out)?.map_err(|error| error.to_string())? {
+
+        match created? {
             Created::Ours => Ok(BackupMarkResponse { revision }),
-            Created::Theirs(_) => Err(format!("a mark named {name} already exists")),
+            Created::Theirs(_) => Err(RequestError::MarkExists(name)),
         }
+    }
+
+    /// Returns the last applied entry and the revision after it, at a moment when no entry is being applied.
+    async fn wait_between_entries(&self) -> Result<(LogPosition, i64), RequestError> {
+        for _ in 0..MAX_POSITION_ATTEMPTS {
+            if let Some(point) = self.tap.applied_position(&*self.host) {
+                return Ok(point);
+            }
+            tokio::time::sleep(POSITION_POLL_INTERVAL).await;
+        }
+        Err(RequestError::TooBusyToMark)
     }
 }

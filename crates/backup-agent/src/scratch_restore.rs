@@ -20,14 +20,12 @@ use backup::{Catalog, Moment, Plan, PlanError, Target};
 use env::disk_space::DiskSpace;
 use env::real::OsRandom;
 use env::{Disk, Random as _};
-use gotext::size;
-use mvcc::{RangeQuery, Store as KeyValues};
+use mvcc::Store as KeyValues;
 use parking_lot::{Mutex, MutexGuard};
 use proto::etcdserverpb::RangeRequest;
 use proto::retcdpb::backup_read_request::Reply;
 use proto::retcdpb::{BackupReadRequest, BackupReadResponse};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 use types::CompatVersion;
 
@@ -35,6 +33,8 @@ use crate::Host;
 use crate::keyless;
 use crate::leader_contact::LeaderContact;
 use crate::memory_guard::MemoryGuard;
+use crate::request_error::RequestError;
+use crate::rpc::Pages;
 use crate::tap::Tap;
 
 /// How long to wait for recently committed entries to reach the archive, and for another restore to finish.
@@ -80,22 +80,18 @@ impl ScratchRestore {
     /// Also deletes any files that a killed process left in the scratch directory.
     pub fn new(host: Arc<dyn Host>, backend: Backend, member_dir: &Path, store: Store) -> Self {
         let disk = host.disk().clone();
-        let (dir, db) = (member_dir.join("backup-scratch"), member_dir.join("snap").join("db"));
+        let dir = member_dir.join("backup-scratch");
+        let db = member_dir.join("snap").join("db");
         // Usually the directory does not exist.
         let _ = disk.remove_dir_all(&dir);
         Self { disk, dir, db, store, host, backend, in_use: Arc::default() }
     }
 
-    /// Fails if the disk has less than `needed` bytes free.
-    fn check_free(&self, needed: u64) -> Result<(), String> {
+    /// Fails if the disk has less than `needed_bytes` free.
+    fn check_free(&self, needed_bytes: u64) -> Result<(), RequestError> {
         match self.db.parent().map(DiskSpace::of) {
-            Some(Ok(space)) if space.free_bytes < needed => {
-                let free = size(space.free_bytes);
-                let text = format!(
-                    "the restore needs {} of free disk space on this member, but only {free} is available",
-                    size(needed)
-                );
-                Err(text + "; run etcdutl backup on another machine instead")
+            Some(Ok(DiskSpace { free_bytes, .. })) if free_bytes < needed_bytes => {
+                Err(RequestError::NoSpace { needed_bytes, free_bytes })
             }
             // If the free space cannot be determined, attempt the restore.
             _ => Ok(()),
@@ -106,8 +102,8 @@ impl ScratchRestore {
     /// the current database size, and the restored database may be larger.
     async fn while_space_remains<T>(
         &self,
-        work: impl Future<Output = Result<T, String>>,
-    ) -> Result<T, String> {
+        work: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
         let full = async {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -123,13 +119,13 @@ impl ScratchRestore {
     }
 
     /// Creates a temporary directory, if the disk has space for this number of databases.
-    fn scratch_dir(&self, databases: u64) -> Result<ScratchDir<'_>, String> {
-        let guard = self.in_use.try_lock_for(WAIT_TIMEOUT);
-        let guard = guard.ok_or("this member is busy with another restore from the archive; try again later, or use another member")?;
-        let own = std::fs::metadata(&self.db).map_or(0, |file| file.len());
-        self.check_free(databases * own + own.max(MIN_FREE_BYTES))?;
+    fn scratch_dir(&self, databases: u64) -> Result<ScratchDir<'_>, RequestError> {
+        let guard = self.in_use.try_lock_for(WAIT_TIMEOUT).ok_or(RequestError::Busy)?;
+        let db_bytes = std::fs::metadata(&self.db).map_or(0, |file| file.len());
+        self.check_free(databases * db_bytes + db_bytes.max(MIN_FREE_BYTES))?;
+
         let dir = self.dir.join(format!("{:x}", OsRandom.next_u64()));
-        let failed = |error| format!("mkdir {}: {}", dir.display(), types::os_reason(&error));
+        let failed = |source| RequestError::CreateDirectory { path: dir.clone(), source };
         self.disk.create_dir_all(&dir, 0o700).map_err(failed)?;
         Ok(ScratchDir { disk: &*self.disk, dir, _guard: guard })
     }
@@ -140,20 +136,20 @@ impl ScratchRestore {
         timeline: u64,
         tap: &Tap,
         request: &BackupReadRequest,
-        pages: &Sender<Result<BackupReadResponse, String>>,
-    ) -> Result<(), String> {
+        pages: &Pages,
+    ) -> Result<(), RequestError> {
         match request.reply() {
             Reply::Keys => self.read_keys(timeline, request, pages),
             Reply::Revisions => {
                 let (revision, latest_revision) =
                     Handle::current().block_on(self.revisions(timeline, tap, request))?;
-                pages
-                    .blocking_send(Ok(BackupReadResponse { revision, latest_revision, ..Default::default() }))
-                    .map_err(text)
+                let page = BackupReadResponse { revision, latest_revision, ..Default::default() };
+                pages.blocking_send(Ok(page)).map_err(|_| RequestError::Disconnected)
             }
             Reply::Objects => Handle::current().block_on(async {
                 let (target, timeline) = self.target(timeline, request).await?;
-                keyless::send_objects(&self.store, &self.plan(target, timeline).await?.1, pages).await
+                let (_, plan) = self.plan(target, timeline).await?;
+                keyless::send_objects(&self.store, &plan, pages).await
             }),
         }
     }
@@ -165,7 +161,7 @@ impl ScratchRestore {
         timeline: u64,
         tap: &Tap,
         request: &BackupReadRequest,
-    ) -> Result<(i64, i64), String> {
+    ) -> Result<(i64, i64), RequestError> {
         if request.revision > 0 {
             return Ok((request.revision, request.revision));
         }
@@ -173,31 +169,34 @@ impl ScratchRestore {
             let mark = self.mark(&request.mark).await?;
             return Ok(if mark.line == timeline { (mark.revision, mark.revision) } else { (0, 0) });
         }
+
         let time = Moment(request.time);
-        match self.plan(Target::Time(time), timeline).await?.1 {
-            plan if plan.line == timeline => {
-                keyless::revisions_at(&self.store, &plan, time, tap.revision_at(time)).await
-            }
-            _ => Ok((0, 0)),
+        let (_, plan) = self.plan(Target::Time(time), timeline).await?;
+        if plan.line != timeline {
+            return Ok((0, 0));
         }
+        keyless::revisions_at(&self.store, &plan, time, tap.revision_at(time)).await
     }
 
     /// Returns the requested point, and the timeline in which to look for it first.
-    async fn target(&self, timeline: u64, request: &BackupReadRequest) -> Result<(Target, u64), String> {
-        match request {
-            BackupReadRequest { revision, .. } if *revision > 0 => {
-                Ok((Target::Revision(*revision), timeline))
-            }
-            BackupReadRequest { time, .. } if *time > 0 => Ok((Target::Time(Moment(*time)), timeline)),
-            BackupReadRequest { mark, .. } => {
-                self.mark(mark).await.map(|mark| (Target::Index(mark.index), mark.line))
-            }
+    async fn target(
+        &self,
+        timeline: u64,
+        request: &BackupReadRequest,
+    ) -> Result<(Target, u64), RequestError> {
+        if request.revision > 0 {
+            Ok((Target::Revision(request.revision), timeline))
+        } else if request.time > 0 {
+            Ok((Target::Time(Moment(request.time)), timeline))
+        } else {
+            let mark = self.mark(&request.mark).await?;
+            Ok((Target::Index(mark.index), mark.line))
         }
     }
 
-    async fn mark(&self, name: &str) -> Result<Mark, String> {
-        let name = MarkName::new(name).ok_or_else(|| format!("there is no mark {name:?}"))?;
-        records::read(&self.store.get(&Name::Mark(name)).await.map_err(text)?).map_err(text)
+    async fn mark(&self, name: &str) -> Result<Mark, RequestError> {
+        let name = MarkName::new(name).ok_or_else(|| RequestError::NoMark(name.to_owned()))?;
+        Ok(records::read(&self.store.get(&Name::Mark(name)).await?)?)
     }
 
     /// Sends the requested keys as they were at the requested point, one page at a time. Stops early if the client
@@ -206,8 +205,8 @@ impl ScratchRestore {
         &self,
         timeline: u64,
         request: &BackupReadRequest,
-        pages: &Sender<Result<BackupReadResponse, String>>,
-    ) -> Result<(), String> {
+        pages: &Pages,
+    ) -> Result<(), RequestError> {
         let scratch_dir = self.scratch_dir(1)?;
         let file = scratch_dir.dir.join("db");
         let restored = Handle::current().block_on(async {
@@ -217,28 +216,10 @@ impl ScratchRestore {
             }
         })?;
         let Some(restored) = restored else { return Ok(()) };
+
         let options = backend::Options { no_sync: true, ..backend::Options::default() };
-        let backend = Backend::open(self.disk.clone(), &file, options).map_err(text)?;
-        let (keys, _) = KeyValues::open(backend).map_err(text)?;
-        let (key, range_end) = (request.key.clone(), request.range_end.clone());
-        let wanted = RangeRequest { key, range_end, limit: PAGE_KEYS, ..RangeRequest::default() };
-        let mut query: RangeQuery = apply::range::query(&wanted, CompatVersion::default());
-        loop {
-            let found = keys.range(&query).map_err(text)?;
-            let page = BackupReadResponse {
-                revision: restored.revision,
-                time: restored.time.0,
-                kvs: found.kvs.decode().map_err(text)?,
-                ..Default::default()
-            };
-            let last = page.kvs.last().map(|last| last.key.clone());
-            let (false, Some(last)) = (pages.blocking_send(Ok(page)).is_err() || !found.more, last) else {
-                return Ok(());
-            };
-            let next = [&last[..], b"\0"].concat();
-            let rest = RangeRequest { key: next.into(), ..wanted.clone() };
-            query = apply::range::query(&rest, CompatVersion::default());
-        }
+        let (keys, _) = KeyValues::open(Backend::open(self.disk.clone(), &file, options)?)?;
+        send_keys(&keys, &restored, request, pages)
     }
 
     async fn restore_to(
@@ -246,101 +227,106 @@ impl ScratchRestore {
         timeline: u64,
         request: &BackupReadRequest,
         file: &Path,
-    ) -> Result<Restored, String> {
+    ) -> Result<Restored, RequestError> {
         let (target, timeline) = self.target(timeline, request).await?;
         let (mut catalog, plan) = self.plan(target, timeline).await?;
         let mut guard = MemoryGuard::new(&*self.host).replaying(&plan);
-        let replayed = restore_observed(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut guard)
-            .await
-            .map_err(text)?;
+        let replayed =
+            restore_observed(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut guard).await?;
 
-        replayed.require_exact(target, false)?;
+        replayed.require_exact(target, false).map_err(RequestError::Inexact)?;
         Ok(replayed.restored)
     }
 
     /// Plans a restore to `target`, in `timeline` or an earlier one. The archive lags slightly behind the cluster, so
     /// this waits for recently committed entries.
-    async fn plan(&self, target: Target, timeline: u64) -> Result<(Catalog, Plan), String> {
+    async fn plan(&self, target: Target, timeline: u64) -> Result<(Catalog, Plan), RequestError> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut contact = LeaderContact::new(self.host.clone());
         loop {
             let started = Instant::now();
             contact.poll();
-            let catalog = self.store.survey_for(target, None).await.map_err(text)?;
-            // If the cluster is idle, the uploading member confirms only every 30 seconds that the archive is complete.
-            // To avoid waiting for that confirmation, check whether the plan includes every entry that this member has
-            // applied.
-            let has_all = |plan: &Plan| {
-                let reached = plan.logs.last().map_or(plan.full.name.index, |log| log.name.last);
-                matches!(target, Target::Time(time) if time < contact.confirmed_until())
-                    && reached >= self.backend.consistent_position().index
-            };
-            let found = match catalog.plan(target, Some(timeline)) {
-                Err(PlanError::TooOld { .. } | PlanError::Empty { .. }) => {
-                    match Timelines::read(&self.store, &catalog).await.map_err(text)?.plan(&catalog, target) {
-                        Ok(plan) => Ok(plan),
-                        Err(ChoiceError::Plan(error)) => Err(error),
-                        Err(unaccepted) => return Err(unaccepted.to_string()),
-                    }
-                }
-                found => found,
-            };
-            let error = match found {
+            let catalog = self.store.survey_for(target, None).await?;
+
+            let delay = match self.plan_in(&catalog, target, timeline).await {
                 Ok(plan) if !catalog.lists_logs_after(&plan.full.name) => {
-                    return Err("the archive is too large for a member to find that point; use etcdutl backup restore, or etcdctl backup undo --archive".to_owned());
+                    return Err(RequestError::ArchiveTooLarge);
                 }
                 // An earlier timeline gets no more entries, so there is nothing to wait for.
-                Ok(plan) if plan.line != timeline || has_all(&plan) => return Ok((catalog, plan)),
-                Ok(plan) if plan.is_complete(&self.store, &catalog).await.map_err(text)? => {
-                    return Ok((catalog, plan));
-                }
-                Ok(_) => "the archive does not yet have all changes up to the requested time".to_owned(),
-                Err(error @ PlanError::TooNew { .. }) => error.to_string(),
-                Err(error) => return Err(error.to_string()),
+                Ok(plan) if plan.line != timeline => return Ok((catalog, plan)),
+                Ok(plan) if self.has_all_applied(&plan, target, &contact) => return Ok((catalog, plan)),
+                Ok(plan) if plan.is_complete(&self.store, &catalog).await? => return Ok((catalog, plan)),
+                Ok(_) => RequestError::NotArchivedYet,
+                Err(error @ RequestError::Plan(PlanError::TooNew { .. })) => error,
+                Err(error) => return Err(error),
             };
             if Instant::now() > deadline {
-                return Err(error);
+                return Err(delay);
             }
+
             // Listing a large archive is slow and costs one request per thousand objects. So pause for at least as long
             // as the last listing took.
             tokio::time::sleep(started.elapsed().max(POLL_INTERVAL)).await;
         }
     }
 
+    /// Plans a restore in `timeline`, or in an earlier one if `timeline` begins after `target`.
+    async fn plan_in(&self, catalog: &Catalog, target: Target, timeline: u64) -> Result<Plan, RequestError> {
+        match catalog.plan(target, Some(timeline)) {
+            Err(PlanError::TooOld { .. } | PlanError::Empty { .. }) => {}
+            planned => return Ok(planned?),
+        }
+
+        match Timelines::read(&self.store, catalog).await?.plan(catalog, target) {
+            Err(ChoiceError::Plan(error)) => Err(RequestError::Plan(error)),
+            planned => Ok(planned?),
+        }
+    }
+
+    /// Returns whether the plan has every entry that this member has applied, and those include all up to a target time.
+    /// That saves a wait in an idle cluster, whose shipper confirms only every 30 seconds that the archive is complete.
+    fn has_all_applied(&self, plan: &Plan, target: Target, contact: &LeaderContact) -> bool {
+        let reached = plan.logs.last().map_or(plan.full.name.index, |log| log.name.last);
+        matches!(target, Target::Time(time) if time < contact.confirmed_until())
+            && reached >= self.backend.consistent_position().index
+    }
+
     /// Restores the newest part of a timeline and compares the result with the newest full backup. Returns the first
     /// problem as the error.
-    pub fn verify(&self, timeline: u64) -> Result<(), String> {
-        MemoryGuard::new(&*self.host)
-            .require(self.host.metrics().memory_index.get().unsigned_abs())
-            .map_err(text)?;
+    pub fn verify(&self, timeline: u64) -> Result<(), RequestError> {
+        let index_bytes = self.host.metrics().memory_index.get().unsigned_abs();
+        MemoryGuard::new(&*self.host).require(index_bytes).map_err(RequestError::NoMemory)?;
         let scratch_dir = self.scratch_dir(2)?;
+
         let mut damage = None;
         let mut on_event = |event: Event<'_>| {
-            if let Event::Damaged { object, error } = event {
-                damage.get_or_insert_with(|| format!("{object}: {error}"));
+            if let Event::Damaged { object, error } = event
+                && damage.is_none()
+            {
+                damage =
+                    Some(RequestError::Damaged { object: object.to_string(), reason: error.to_string() });
             }
         };
         let results = Handle::current().block_on(self.while_space_remains(async {
-            let mut catalog = self.store.survey_for(Target::Newest, Some(timeline)).await.map_err(text)?;
+            let mut catalog = self.store.survey_for(Target::Newest, Some(timeline)).await?;
             if let Some(newest) = catalog.fulls(timeline).last().copied() {
-                self.store.extend_before(&mut catalog, &newest.name).await.map_err(text)?;
+                self.store.extend_before(&mut catalog, &newest.name).await?;
             }
             keep_newest(&mut catalog, timeline);
-            verify(&self.store, &mut catalog, timeline, &self.disk, &scratch_dir.dir, &mut on_event)
-                .await
-                .map_err(text)
+            Ok(verify(&self.store, &mut catalog, timeline, &self.disk, &scratch_dir.dir, &mut on_event)
+                .await?)
         }))?;
-        let different = results.iter().flat_map(|result| &result.different).next();
-        let short = results.last().filter(|result| result.to.is_short);
-        let short =
-            short.map(|result| format!("log entries after revision {} are missing", result.to.revision));
-        match (damage.or(short), different) {
-            (Some(damage), _) => Err(damage),
-            (None, Some(full)) => {
-                Err(format!("{full} differs from the result of replaying the archived log"))
-            }
-            (None, None) if results.is_empty() => Err("the archive has no full backup yet".to_owned()),
-            (None, None) => Ok(()),
+
+        if let Some(damage) = damage {
+            return Err(damage);
+        }
+        let last = results.last().ok_or(RequestError::NoFullBackup)?;
+        if last.to.is_short {
+            return Err(RequestError::EntriesMissing(last.to.revision));
+        }
+        match results.iter().find_map(|result| result.different.first()) {
+            Some(full) => Err(RequestError::Differs(*full)),
+            None => Ok(()),
         }
     }
 }
@@ -351,6 +337,34 @@ fn keep_newest(catalog: &mut Catalog, timeline: u64) {
     fulls[..older].iter().for_each(|full| catalog.forget(&Name::Full(*full)));
 }
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+/// Sends the requested keys of a restored store, until the last one or until the client disconnects.
+fn send_keys(
+    keys: &KeyValues,
+    restored: &Restored,
+    request: &BackupReadRequest,
+    pages: &Pages,
+) -> Result<(), RequestError> {
+    let mut rest = RangeRequest {
+        key: request.key.clone(),
+        range_end: request.range_end.clone(),
+        limit: PAGE_KEYS,
+        ..RangeRequest::default()
+    };
+    loop {
+        let found = keys.range(&apply::range::query(&rest, CompatVersion::default()))?;
+        let kvs = found.kvs.decode().map_err(|error| RequestError::Decode(error.into()))?;
+        let next_key = kvs.last().map(|last| [&last.key[..], b"\0"].concat());
+
+        let page = BackupReadResponse {
+            revision: restored.revision,
+            time: restored.time.0,
+            kvs,
+            ..Default::default()
+        };
+        let is_connected = pages.blocking_send(Ok(page)).is_ok();
+        match next_key {
+            Some(key) if is_connected && found.more => rest.key = key.into(),
+            Some(_) | None => return Ok(()),
+        }
+    }
 }

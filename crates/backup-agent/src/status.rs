@@ -65,6 +65,10 @@ impl Operation {
     const OF_SHIPPER: [Self; 6] =
         [Self::Lag, Self::Gap, Self::Full, Self::Maintenance, Self::Verify, Self::Keys];
 
+    fn metric_label(self) -> &'static str {
+        self.texts().0
+    }
+
     /// Returns the metric label, the log message for a failure, and the log message for the recovery.
     fn texts(self) -> (&'static str, &'static str, &'static str) {
         match self {
@@ -126,6 +130,7 @@ struct State {
     status: BackupStatusResponse,
     /// For each operation, the current error and when it was logged.
     errors: [Option<(String, Duration)>; Operation::ALL.len()],
+    /// The shipper that was last logged, while this member stands by.
     waits_for: Option<MemberId>,
     /// The current step of the worker, and when it began.
     step: (&'static str, Duration),
@@ -134,9 +139,9 @@ struct State {
 impl Reporter {
     pub fn new(host: Arc<dyn Host>, url: &str) -> Self {
         // Create the series at zero, so that alerts notice the first increase.
-        Operation::ALL
-            .iter()
-            .for_each(|operation| drop(host.metrics().backup_errors.with([operation.texts().0])));
+        for operation in Operation::ALL {
+            host.metrics().backup_errors.with([operation.metric_label()]);
+        }
         host.metrics().backup_holes.with([]);
         host.metrics().backup_failing.with([]);
         // Create these timestamp metrics with the value zero (1970), so that alerts on their age also fire for a member
@@ -180,13 +185,17 @@ impl Reporter {
 
     /// Records an error. It is logged unless the same cause was logged recently.
     pub fn report_error(&self, operation: Operation, text: &str) {
-        let ((name, message, _), now) = (operation.texts(), self.host.now());
-        self.host.metrics().backup_errors.inc([name]);
-        let is_known = |(logged, at): &(String, Duration)| {
-            root_cause(logged) == root_cause(text) && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL
+        self.host.metrics().backup_errors.inc([operation.metric_label()]);
+
+        let now = self.host.now();
+        let was_logged_recently = match &self.state.lock().errors[operation as usize] {
+            Some((logged, at)) => {
+                root_cause(logged) == root_cause(text) && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL
+            }
+            None => false,
         };
-        let is_known = self.state.lock().errors[operation as usize].as_ref().is_some_and(is_known);
-        if !is_known {
+        if !was_logged_recently {
+            let (_, message, _) = operation.texts();
             self.set_error(operation, Some((text.to_owned(), now)));
             log::error!(message, "url" => &self.url, "error" => text);
         }
@@ -196,7 +205,8 @@ impl Reporter {
     pub fn clear_error(&self, operation: Operation) -> bool {
         let has_failed = self.set_error(operation, None);
         if has_failed {
-            log::info!(operation.texts().2, "url" => &self.url);
+            let (_, _, message) = operation.texts();
+            log::info!(message, "url" => &self.url);
         }
         has_failed
     }
@@ -255,7 +265,9 @@ impl Reporter {
     /// Records that this member is not the one that uploads to the archive.
     pub fn not_shipping(&self) {
         self.host.metrics().backup_ships.with([]).set(0);
-        Operation::OF_SHIPPER.iter().for_each(|operation| _ = self.set_error(*operation, None));
+        for operation in Operation::OF_SHIPPER {
+            self.set_error(operation, None);
+        }
     }
 
     /// Records that the member `other` uploads to the archive, and shows its progress and errors in this member's
@@ -264,7 +276,8 @@ impl Reporter {
         self.not_shipping();
         self.set_archived(other.until, other.shipped, None);
         if let Some(report) = report {
-            self.set_window_start(Some(report.window_start).filter(|_| report.last_full > Moment::default()));
+            let has_full_backup = report.last_full > Moment::default();
+            self.set_window_start(has_full_backup.then_some(report.window_start));
             self.set_last_full(report.last_full);
         }
         match report.filter(|report| !report.errors.is_empty()) {
@@ -274,8 +287,10 @@ impl Reporter {
             ),
             None => _ = self.clear_error(Operation::Remote),
         }
+
         let mut state = self.state.lock();
-        (state.status.shipper, state.status.shipper_name) = (other.member.0, other.name.clone());
+        state.status.shipper = other.member.0;
+        state.status.shipper_name.clone_from(&other.name);
         if state.waits_for.replace(other.member) != Some(other.member) {
             drop(state);
             log::info!("another member ships backups; this member takes over if that member fails",
@@ -284,13 +299,15 @@ impl Reporter {
     }
 
     /// Records that this member is now the one that uploads to the archive.
-    pub fn became_shipper(&self, own: (MemberId, &str), timeline: u64, stored_index: u64) {
+    pub fn became_shipper(&self, member: MemberId, name: &str, timeline: u64, stored_index: u64) {
         self.host.metrics().backup_ships.with([]).set(1);
         self.set_error(Operation::Remote, None);
         self.set_timeline(timeline);
         let mut state = self.state.lock();
-        (state.status.shipper, state.status.shipper_name) = (own.0.0, own.1.to_owned());
-        (state.status.stored_index, state.waits_for) = (stored_index, None);
+        state.status.shipper = member.0;
+        state.status.shipper_name = name.to_owned();
+        state.status.stored_index = stored_index;
+        state.waits_for = None;
         drop(state);
         log::info!("this member ships backups",
             "url" => &self.url, "line" => timeline, "last-stored-index" => stored_index);
@@ -300,7 +317,8 @@ impl Reporter {
     pub fn set_archived(&self, until: Moment, index: u64, revision: Option<i64>) {
         let metrics = self.host.metrics();
         let status = &mut self.state.lock().status;
-        (status.stored_until, status.stored_index) = (until.0, index);
+        status.stored_until = until.0;
+        status.stored_index = index;
         metrics.backup_last_log.with([]).set(seconds(until));
         if let Some(revision) = revision {
             metrics.backup_last_revision.with([]).set(revision);
@@ -382,7 +400,10 @@ impl Reporter {
         let status = &mut self.state.lock().status;
         match start {
             Some(start) => status.window_start = start.0,
-            None => (status.window_start, status.last_full) = (0, 0),
+            None => {
+                status.window_start = 0;
+                status.last_full = 0;
+            }
         }
         self.update_range_metrics(status);
     }

@@ -25,12 +25,22 @@ const ENTRY_BYTES: usize = 96;
 /// Entries that were applied together.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// The entries, in log order.
+    /// At least one entry, in log order.
     pub entries: Vec<Entry>,
     /// The store's revision after the last entry.
     pub revision: i64,
     /// The wall-clock time at which the entries were applied.
     pub time: Moment,
+}
+
+impl Batch {
+    pub fn first_index(&self) -> u64 {
+        self.entries.first().expect("a batch is never empty").index
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.entries.last().expect("a batch is never empty").index
+    }
 }
 
 /// A bounded buffer of applied entries that wait for upload. Clones share the buffer.
@@ -51,6 +61,7 @@ struct Shared {
     /// A snapshot of the database, taken at startup or, on a new member, after the first applied batch. It is kept for
     /// use as the archive's first full backup, so that every change since the snapshot can be restored.
     initial_snapshot: Mutex<Option<DbSnapshot>>,
+    /// Whether the member has not applied its first entry yet.
     is_new: AtomicBool,
     waiting: Mutex<Waiting>,
     revision_times: Mutex<RevisionTimes>,
@@ -70,22 +81,21 @@ impl Tap {
         max_bytes: usize,
         recovered_index: u64,
     ) -> Self {
-        let (is_open, waiting) = (AtomicBool::new(false), Mutex::default());
-        let restored = store.backend().consistent_position().index;
-        let initial_snapshot =
-            (restored > 0).then(|| DbSnapshot::take(store.backend(), &*clock).ok()).flatten();
-        let (initial_snapshot, is_new) = (Mutex::new(initial_snapshot), AtomicBool::new(restored == 0));
-        let revision_times = Mutex::default();
+        let applied = store.backend().consistent_position().index;
+        let is_new = applied == 0;
+        // If this fails, the first full backup takes a snapshot of its own, and reports the error.
+        let initial_snapshot = if is_new { None } else { DbSnapshot::take(store.backend(), &*clock).ok() };
+
         let shared = Shared {
-            is_open,
-            restored: restored.max(recovered_index),
+            is_open: AtomicBool::new(false),
+            restored: applied.max(recovered_index),
             max_bytes,
             store,
             clock,
-            initial_snapshot,
-            is_new,
-            waiting,
-            revision_times,
+            initial_snapshot: Mutex::new(initial_snapshot),
+            is_new: AtomicBool::new(is_new),
+            waiting: Mutex::default(),
+            revision_times: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -103,30 +113,35 @@ impl Tap {
             *self.shared.initial_snapshot.lock() =
                 DbSnapshot::take(self.shared.store.backend(), &*self.shared.clock).ok();
         }
+
         let entries = &entries[entries.partition_point(|entry| entry.index <= self.shared.restored)..];
+        let Some(last) = entries.last() else { return };
         // A received database can be ahead of these entries, and its revision is then not theirs. The WAL has them.
-        if entries
-            .last()
-            .is_none_or(|last| last.index < self.shared.store.backend().consistent_position().index)
-        {
+        if last.index < self.shared.store.backend().consistent_position().index {
             return;
         }
-        let (time, revision) = (wall_clock(&*self.shared.clock), self.shared.store.current_revision());
+
+        let time = wall_clock(&*self.shared.clock);
+        let revision = self.shared.store.current_revision();
         self.shared.revision_times.lock().record(time, revision);
-        if !self.shared.is_open.load(Relaxed) {
-            return;
+        if self.shared.is_open.load(Relaxed) {
+            self.push(Batch { entries: entries.to_vec(), revision, time });
         }
-        let batch = Batch { entries: entries.to_vec(), revision, time };
+    }
+
+    /// Buffers a batch, and drops the oldest ones that exceed the limit.
+    fn push(&self, batch: Batch) {
         let mut evicted = Vec::new();
         let mut waiting = self.shared.waiting.lock();
         waiting.bytes += size(&batch);
         waiting.batches.push_back(batch);
-        while waiting.bytes > self.shared.max_bytes
-            && let Some(oldest) = waiting.batches.pop_front()
-        {
+        while waiting.bytes > self.shared.max_bytes {
+            let oldest = waiting.batches.pop_front().expect("`bytes` counts only buffered batches");
             waiting.bytes -= size(&oldest);
             evicted.push(oldest);
         }
+
+        // Release the lock before the evicted entries are freed.
         drop(waiting);
     }
 

@@ -1,5 +1,6 @@
 //! The worker thread: it opens the archive, runs the shipper, and limits the time that the shutdown takes.
 
+use std::io::ErrorKind;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use crate::Host;
 use crate::baseline::Baseline;
 use crate::clock_check::ClockCheck;
-use crate::destination::Destination;
+use crate::destination::{Destination, DestinationError};
 use crate::entry_times::Sampler;
 use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
@@ -27,6 +28,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const LAST_ENTRIES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping member waits for its unfinished uploads to be aborted.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the archive cannot be opened.
+#[derive(Debug, thiserror::Error)]
+enum CannotOpen {
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(transparent)]
+    Destination(#[from] DestinationError),
+    #[error("--backup-url: {0}")]
+    Panic(#[from] tokio::task::JoinError),
+}
 
 /// The state that is moved to the worker thread.
 pub struct Worker {
@@ -78,7 +90,8 @@ impl Worker {
         baseline.save();
         let sampler = Sampler::start(self.setup.store.backend().clone(), &*self.host, &self.setup.member_dir);
 
-        let (mut stopping, closing) = (self.stopping.clone(), watch::Sender::new(false));
+        let mut stopping = self.stopping.clone();
+        let closing = watch::Sender::new(false);
         let stop_deadline = async move {
             // An error means that the agent was dropped, which is also a reason to stop.
             let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
@@ -114,7 +127,8 @@ impl Worker {
         destination: Destination,
         closing: watch::Sender<bool>,
     ) -> Shipping {
-        let (host, backend) = (self.host.clone(), self.setup.store.backend().clone());
+        let host = self.host.clone();
+        let backend = self.setup.store.backend().clone();
         let options = self.settings.into_options(store);
         let full_uploader = FullUploader {
             options: options.clone(),
@@ -163,7 +177,7 @@ impl Worker {
             self.reporter.start_step("opening the archive");
             match self.try_open(destination).await {
                 Ok(store) => return Some(store),
-                Err(error) => self.reporter.report_error(Operation::Log, &error),
+                Err(error) => self.reporter.report_error(Operation::Log, &error.to_string()),
             }
             if tokio::time::timeout(RETRY_DELAY, stopping.wait_for(|is_stopping| *is_stopping)).await.is_ok()
             {
@@ -172,20 +186,20 @@ impl Worker {
         }
     }
 
-    async fn try_open(&self, destination: &Destination) -> Result<Store, String> {
-        let expected = destination.expected().map_err(|error| error.to_string())?;
-        let missing = if expected.is_some() { Missing::Refused } else { Missing::Made };
+    async fn try_open(&self, destination: &Destination) -> Result<Store, CannotOpen> {
+        // The directory of an archive that the member has used must not be created again.
+        let missing = if destination.expected()?.is_some() { Missing::Refused } else { Missing::Made };
         let url = self.settings.url.clone();
         let open = move || Store::open(&url, missing, &|name| std::env::var(name).ok());
-        let opened =
-            tokio::task::spawn_blocking(open).await.map_err(|panic| format!("--backup-url: {panic}"))?;
-        opened.map_err(|error| match error {
-            OpenError::Directory { source, .. }
-                if missing == Missing::Refused && source.kind() == std::io::ErrorKind::NotFound =>
+
+        match tokio::task::spawn_blocking(open).await? {
+            Ok(store) => Ok(store),
+            Err(OpenError::Directory { source, .. })
+                if missing == Missing::Refused && source.kind() == ErrorKind::NotFound =>
             {
-                destination.missing().to_string()
+                Err(destination.missing().into())
             }
-            error => SettingsError::from(error).to_string(),
-        })
+            Err(error) => Err(SettingsError::from(error).into()),
+        }
     }
 }
