@@ -277,6 +277,31 @@ test("editing preserves binary values and line endings", async () => {
   });
 });
 
+test("a value reveals its invisible characters, and an edit keeps them", async () => {
+  await put("hidden/text", "abc\u202edef\r\n\tx\u200b\u{e0041}");
+  await put("hidden/json", '{"name":"abc\u202edef"}');
+  await visit(browser, server.line, async (page) => {
+    const marks = (/** @type {string} */ within) => page.locator(`${within} .odd`).allTextContents();
+    await go(page, place("hidden/json"));
+    await page.locator(".value .json-string .odd", { hasText: "\\u202e" }).waitFor();
+
+    await go(page, place("hidden/text"));
+    await page.locator(".value", { hasText: "abc\\u202edef" }).filter({ hasNotText: "name" }).waitFor();
+    assert.deepEqual(await marks(".value"), ["\\u202e", "\\u200b\\U000e0041"]);
+
+    await page.getByRole("button", { name: "Edit" }).click();
+    await page.getByText("Line 1: abc\\u202edef").waitFor();
+    await page.getByLabel("Value", { exact: true }).press("Control+End");
+    await page.keyboard.type("!");
+    await page.getByRole("button", { name: "Save …" }).click();
+    await page.locator(".differences").waitFor();
+    assert.deepEqual(await marks(".differences .new"), ["\\u200b\\U000e0041"]);
+    await page.getByRole("button", { name: "Save", exact: true }).click();
+    await page.locator("textarea").waitFor({ state: "detached" });
+    assert.equal(String(await get("hidden/text")), "abc\u202edef\r\n\tx\u200b\u{e0041}!");
+  });
+});
+
 test("Kubernetes objects", async () => {
   const key = "/registry/configmaps/dev/a";
   const object = (/** @type {string} */ mode) => `k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\x18\x0a\x08\x0a\x01a\x1a\x03dev\x12\x0c\x0a\x04mode\x12\x04${mode}`;
@@ -409,21 +434,24 @@ test("the overview, Members and Backups while members fail", async () => {
       await card(page, "Backup").getByText("Healthy").waitFor();
       await go(page, "members");
       await page.getByText("Tolerates 1 more failure").waitFor();
+      assert.equal(await page.getByRole("table", { name: "Members" }).locator("tbody tr").count(), 3);
+      assert.equal(await page.locator("figure").count(), 0);
+      await page.getByRole("button", { name: "Charts" }).click();
       assert.match(await page.locator("figure", { hasText: "Memory" }).first().innerText(), /\d MB\s+0 B\s+3 min ago\s+now/);
     });
     await cluster.members[2]?.end();
     // A new page has never seen the dead member answer.
     await visitUrl(browser, `${all.line}#members`, async (page) => {
       await page.getByText("Tolerates no further failure").waitFor();
-      await page.locator(".card", { hasText: "orders-2" }).getByText("no response").waitFor();
+      await page.getByRole("row", { name: "orders-2" }).getByText("no response").waitFor();
       await page.locator(".card", { hasText: "orders-2" }).getByText(/^Down since /).waitFor();
-      assert.equal(await page.getByText("orders-2").count(), 1);
+      assert.equal(await page.getByText("orders-2").count(), 2, "one row and one card");
     });
     await visitUrl(browser, `${one.line}#members`, async (page) => {
       await page.getByText("Tolerates no further failure").waitFor();
       // The console was given only the first member.
       await page.locator(".card", { hasText: "orders-1" }).getByRole("button", { name: "Defragment" }).waitFor();
-      await page.locator(".card", { hasText: "orders-2" }).getByText("no response").waitFor();
+      await page.getByRole("row", { name: "orders-2" }).getByText("no response").waitFor();
       await go(page, "overview");
       await page.getByRole("heading", { name: "Production" }).waitFor();
       await card(page, "Health").getByText("Degraded: orders-2 is down").waitFor();
@@ -464,12 +492,13 @@ test("the overview shows the size, the keys and the traffic, and an alarm", asyn
   }
 });
 
-test("the overview opens with the load from before it was opened", async () => {
+test("the overview opens with requests per second, and has the load from before it was opened", async () => {
   await putMany(1_000);
   await visitUrl(browser, server.line, async (page) => {
     // A scale beyond 1 shows a peak. The page itself never writes.
     const scale = page.locator("figure", { hasText: "Load of puts, deletes and transactions" }).locator(".axis.values span").first();
     await scale.filter({ hasNotText: /^1$/ }).waitFor();
+    await page.locator("figure").first().getByRole("img", { name: /^Key-value requests: [\d.,]+ \/ s/ }).waitFor();
   });
 });
 
@@ -479,15 +508,15 @@ test("maintenance reaches members that are not in --endpoints", async () => {
   try {
     await visitUrl(browser, `${its.line}#members`, async (page) => {
       const card = (/** @type {string} */ name) => page.locator(".card", { has: page.getByRole("heading", { name, exact: true }) });
-      const leaderTag = page.getByText("leader", { exact: true });
+      const leaderTag = (/** @type {string} */ name) => page.getByRole("row", { name }).getByText("leader", { exact: true });
       await card("m3").getByRole("button", { name: "Defragment" }).waitFor();
 
       // Whichever member leads at first, the last transfer starts at a member that the console was not given.
       for (const name of ["m2", "m3"]) {
-        if (await card(name).locator(leaderTag).isVisible()) continue;
+        if (await leaderTag(name).isVisible()) continue;
         await card(name).getByRole("button", { name: "Make leader" }).click();
         await page.getByRole("button", { name: "Transfer leadership" }).click();
-        await card(name).locator(leaderTag).waitFor();
+        await leaderTag(name).waitFor();
       }
       assert.equal(await page.getByRole("button", { name: "Defragment" }).count(), 3);
     });

@@ -6,7 +6,10 @@ import { h } from "./dom.js";
 /** @import { Child } from "./dom.js" */
 
 /** Invisible characters, and characters that change the text direction. */
-export const ODD = /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]/u;
+export const ODD = /[\p{Control}\p{Default_Ignorable_Code_Point}\u2028\u2029\ufff9-\ufffb]/u;
+
+/** Matches a run of such characters in a value, where tabs and line breaks are ordinary. */
+export const HIDDEN = new RegExp(`((?:(?!\\t|\\n|\\r\\n)${ODD.source})+)`, "u");
 
 /** Matches a leading or trailing space, which the user would not notice in a key name. */
 const BARE = /^ | $/;
@@ -69,6 +72,27 @@ export function name(octets) {
 }
 
 /**
+ * Renders the text of a value. Invisible characters other than tabs and line breaks are escaped and highlighted.
+ * @param {string} text
+ * @returns {Child[]}
+ */
+export function revealed(text) {
+  // The matches are at the odd positions.
+  return text.split(HIDDEN).map((part, place) => (place % 2 === 0 ? part : h("span", { class: "odd" }, Array.from(part, escaped).join(""))));
+}
+
+/** @param {string} character */
+function escaped(character) {
+  if (character === "\n") return "\\n";
+  if (character === "\t") return "\\t";
+
+  const code = /** @type {number} */ (character.codePointAt(0));
+  const digits = (/** @type {number} */ length) => code.toString(16).padStart(length, "0");
+  if (code <= 0xff) return `\\x${digits(2)}`;
+  return code <= 0xffff ? `\\u${digits(4)}` : `\\U${digits(8)}`;
+}
+
+/**
  * Like `name`, but returns a plain string.
  * @param {Octets} octets
  */
@@ -95,13 +119,10 @@ function written(octets) {
     const [start, end] = [octets.length - octets.trimStart().length, octets.trimEnd().length];
     let place = 0;
     for (const character of octets) {
-      const code = /** @type {number} */ (character.codePointAt(0));
       const isBare = character === " " && (place < start || place >= end);
       place += character.length;
       if (!ODD.test(character) && !isBare) add(character, false);
-      else if (character === "\n") add("\\n", true);
-      else if (character === "\t") add("\\t", true);
-      else add(code < 256 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`, true);
+      else add(escaped(character), true);
     }
   } else {
     for (const byte of toBytes(octets)) {

@@ -1,4 +1,4 @@
-// The view "Members": each member's status, charts of the last minutes, and maintenance actions.
+// The view "Members": a table that compares the members, then each member's addresses and maintenance actions.
 
 import { count, perSecond, size } from "./bytes.js";
 import { call } from "./calls.js";
@@ -61,13 +61,55 @@ async function quorumNote() {
   return h("p", { class: `note ${level}` }, h("strong", {}, `${title}. `), detail);
 }
 
+/** @typedef {{ name: string, member: Member | undefined, status: Status | null }} Listed A member, with its endpoint's status if it has one. */
+
+/**
+ * Returns the role of a member, or why it is unknown.
+ * @param {Listed} listed
+ * @param {string | null} leader
+ */
+function roleTag({ member, status }, leader) {
+  const tag = (/** @type {string} */ level, /** @type {string} */ text) => h("span", { class: `tag ${level}` }, text);
+  if (!status) return tag("warn", member?.clientUrls.length ? "not reached" : "not started");
+  if (status.problem) return status.denied ? tag("warn", "permission denied") : tag("bad", "no response");
+  if (status.member === leader) return tag("good", "leader");
+  return tag("", member?.learner ? "learner" : "follower");
+}
+
+/** The columns that compare the members that respond. @type {[string, (status: Status) => string][]} */
+const COLUMNS = [
+  ["Version", ({ version }) => version],
+  ["Latency", ({ milliseconds }) => `${milliseconds} ms`],
+  ["Raft term", ({ term }) => count(term)],
+  ["Raft index", ({ index }) => count(index)],
+  ["To apply", ({ index, applied }) => (BigInt(index) > BigInt(applied) ? count(String(BigInt(index) - BigInt(applied))) : "0")],
+  ["Database", (status) => size(status.size)],
+  ["In use", ({ used }) => size(used)],
+  ["Quota", ({ quota }) => (quota > 0 ? size(quota) : "–")],
+];
+
+/**
+ * @param {Listed[]} all
+ * @param {string | null} leader
+ */
+function comparison(all, leader) {
+  /** @param {Listed} listed */
+  const row = (listed) => {
+    const { name, status } = listed;
+    const figures = status && !status.problem ? COLUMNS.map(([title, write]) => h("td", { class: "number", "data-title": title }, write(status))) : h("td", { colspan: COLUMNS.length });
+    return h("tr", {}, h("td", { class: "breaks" }, name), h("td", {}, roleTag(listed, leader)), figures);
+  };
+  const headings = [h("th", {}, "Member"), h("th", {}, "Role"), COLUMNS.map(([title]) => h("th", { class: "number" }, title))];
+  return h("div", { class: "card table" }, h("table", { class: "folds members compared", "aria-label": "Members" }, h("thead", {}, h("tr", {}, headings)), h("tbody", {}, all.map(row))));
+}
+
 /** Shows a member that has never answered the console. @param {Member} member */
 function unreachedCard({ id, name, clientUrls, peerUrls, outage }) {
   const hasStarted = clientUrls.length > 0;
   return h(
     "div",
     { class: "card stack" },
-    h("div", { class: "row" }, h("h2", { class: "grow" }, name || id), h("span", { class: "tag warn" }, hasStarted ? "not reached" : "not started")),
+    h("h2", { class: "breaks" }, name || id),
     hasStarted && outage && outageNote(outage),
     hasStarted && h("p", { class: "soft" }, "The console gets no status from this member at its client URL. The ", h("a", { href: "#overview" }, "overview"), " says whether it runs."),
     h("dl", {}, fact("Member ID", mono(id)), hasStarted && fact("Client URL", mono(clientUrls.join(", "))), fact("Peer URL", mono(peerUrls.join(", ")))),
@@ -82,6 +124,8 @@ export function cluster(main) {
   let last = 0;
   let isClosed = false;
   let busy = false;
+  /** The charts start without data, so they are shown on request. */
+  let showsCharts = false;
 
   async function poll() {
     if (document.hidden || isClosed || busy) return;
@@ -142,7 +186,8 @@ export function cluster(main) {
   document.addEventListener("visibilitychange", seen);
 
   /** @param {Members} found */
-  function draw({ members: listed, endpoints, alarms }) {
+  function draw(found) {
+    const { members: listed, endpoints, alarms } = found;
     if (listed.length > 0) lastMembers = listed;
     const members = lastMembers;
     const owners = identify(endpoints, members);
@@ -150,10 +195,15 @@ export function cluster(main) {
     const leader = alive.find((status) => status.leader)?.leader;
     const named = (/** @type {string} */ id) => members.find((member) => member.id === id)?.name || id;
     const unseen = members.filter((member) => !owners.includes(member));
-    const cards = [
-      ...endpoints.map((status, place) => ({ name: owners[place]?.name || status.endpoint, node: card(status, owners[place], leader ?? null) })),
-      ...unseen.map((member) => ({ name: member.name, node: unreachedCard(member) })),
-    ];
+    /** @type {Listed[]} */
+    const all = [
+      ...endpoints.map((status, place) => ({ name: owners[place]?.name || status.endpoint, member: owners[place], status })),
+      ...unseen.map((member) => ({ name: member.name || member.id, member, status: null })),
+    ].sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
+    const toggleCharts = () => {
+      showsCharts = !showsCharts;
+      redraw(found);
+    };
     return [
       endpoints.every((status) => status.problem && !status.denied) && h("p", { class: "note bad" }, "No member responds."),
       alive.length > 0 && !leader && h("p", { class: "note bad" }, "The cluster has no leader. Writes fail until a quorum of members is running and connected."),
@@ -161,8 +211,10 @@ export function cluster(main) {
         h("p", { class: "note bad row" }, h("span", { class: "grow" }, kind === "NOSPACE" ? `${named(member)} raised the NOSPACE alarm, so the cluster rejects writes. Compact, defragment, then disarm the alarm.` : `${named(member)} raised the ${kind} alarm.`)),
       ),
       alarms.length > 0 && !facts().readOnly && h("p", { class: "row end" }, h("button", { onclick: () => void disarm(alarms) }, alarms.length > 1 ? "Disarm all" : "Disarm")),
+      comparison(all, leader ?? null),
       members.length > 0 && alive.length > 0 && quorum,
-      h("div", { class: "cards" }, cards.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })).map(({ node }) => node)),
+      alive.length > 0 && h("p", { class: "row end" }, h("button", { onclick: toggleCharts, "aria-pressed": String(showsCharts) }, "Charts since you opened this page")),
+      h("div", { class: "cards" }, all.map(({ member, status }) => (status ? card(status, member, leader ?? null) : member && unreachedCard(member)))),
       !facts().readOnly && alive.length > 0 && maintenance(alive),
       command("endpoint", "status", "--cluster", "--write-out=table"),
     ];
@@ -180,31 +232,20 @@ export function cluster(main) {
       return h(
         "div",
         { class: "card stack" },
-        h("div", { class: "row" }, h("h2", { class: "grow" }, member?.name || status.endpoint), h("span", { class: `tag ${status.denied ? "warn" : "bad"}` }, status.denied ? "permission denied" : "no response")),
+        h("h2", { class: "breaks" }, member?.name || status.endpoint),
         !status.denied && member?.outage && outageNote(member.outage),
         h("p", { class: status.denied ? "soft" : "problem" }, status.problem),
         identity && h("dl", {}, identity),
       );
     }
     const isLeader = status.member === leader;
-    const unapplied = BigInt(status.index) - BigInt(status.applied);
-    const role = isLeader ? "leader" : member?.learner ? "learner" : "follower";
     return h(
       "div",
       { class: "card stack" },
-      h("div", { class: "row" }, h("h2", { class: "grow" }, member?.name || status.endpoint), h("span", { class: `tag ${isLeader ? "good" : ""}` }, role)),
+      h("h2", { class: "breaks" }, member?.name || status.endpoint),
       status.errors.map((error) => h("p", { class: "note bad" }, error)),
-      h(
-        "dl",
-        {},
-        identity,
-        fact("Version", status.version),
-        fact("Latency", `${status.milliseconds} ms`),
-        fact("Raft term", count(status.term)),
-        fact("Raft index", `${count(status.index)}${unapplied > 0n ? ` (${count(String(unapplied))} to apply)` : ""}`),
-        fact("Database", `${size(status.size)}, ${size(status.used)} in use${status.quota > 0 ? `; quota ${size(status.quota)}` : ""}`),
-      ),
-      h("div", { class: "charts" }, charts(history)),
+      identity && h("dl", {}, identity),
+      showsCharts && h("div", { class: "charts" }, charts(history)),
       !facts().readOnly &&
         h(
           "div",
@@ -233,13 +274,14 @@ export function cluster(main) {
       });
     const rates = (/** @type {Reading} */ read) => ratios(read, (sample) => sample.at / 1_000);
     const minutes = (POLL_INTERVAL * SAMPLES) / 60_000;
-    return [
-      chart({ label: "Raft entries", points: rates((sample) => (sample.status ? Number(sample.status.index) : null)), minutes, write: perSecond }),
-      chart({ label: "gRPC requests", points: rates((sample) => sample.figures?.calls), minutes, write: perSecond }),
-      chart({ label: "WAL fsync, mean", points: ratios((sample) => (sample.figures?.syncSeconds ?? NaN) * 1_000, (sample) => sample.figures?.syncs), minutes, write: (value) => `${value.toFixed(1)} ms` }),
-      chart({ label: "Database in use", points: values((sample) => sample.status?.used), minutes, write: size }),
-      chart({ label: "Memory", points: values((sample) => sample.figures?.memory), minutes, write: size }),
+    const all = [
+      { label: "Raft entries", points: rates((sample) => (sample.status ? Number(sample.status.index) : null)), write: perSecond },
+      { label: "gRPC requests", points: rates((sample) => sample.figures?.calls), write: perSecond },
+      { label: "WAL fsync, mean", points: ratios((sample) => (sample.figures?.syncSeconds ?? NaN) * 1_000, (sample) => sample.figures?.syncs), write: (/** @type {number} */ value) => `${value.toFixed(1)} ms` },
+      { label: "Database in use", points: values((sample) => sample.status?.used), write: size },
+      { label: "Memory", points: values((sample) => sample.figures?.memory), write: size },
     ];
+    return all.filter(({ points }) => points.some(({ value }) => value !== null)).map((figure) => chart({ ...figure, minutes }));
   }
 
   /** @param {Status[]} alive */

@@ -1,6 +1,6 @@
 // A line-by-line diff of two values.
 
-import { dump, toBytes } from "./bytes.js";
+import { dump, revealed, toBytes } from "./bytes.js";
 import { h } from "./dom.js";
 import { indent, isJson } from "./formats.js";
 
@@ -108,8 +108,11 @@ export function differences(old, now) {
   if (!near.includes(true)) {
     return h("p", { class: "soft" }, old === now || JSON.stringify(old) === JSON.stringify(now) ? "The values are identical." : "No differences to show: either only whitespace differs, or the values are too long to be compared in full.");
   }
+  // A carriage return at the end of a line matters only if the line endings have changed.
+  const hasCrlf = (/** @type {Octets} */ value) => typeof value === "string" && value.includes("\r\n");
+  const visible = (/** @type {string} */ line) => (old === "" || hasCrlf(old) === hasCrlf(now) ? line.replace(/\r$/, "") : line);
   const shown = compared.flatMap(([mark, line], place) => {
-    if (near[place]) return [h("div", { class: mark === "+" ? "new" : mark === "-" ? "old" : "" }, `${mark === "=" ? " " : mark} ${line}`)];
+    if (near[place]) return [h("div", { class: mark === "+" ? "new" : mark === "-" ? "old" : "" }, revealed(`${mark === "=" ? " " : mark} ${visible(line)}`))];
     return near[place - 1] || place === 0 ? [h("div", { class: "soft" }, "  …")] : [];
   });
   return h("div", { class: "differences mono", tabindex: "0", "aria-label": "Differences" }, shown);

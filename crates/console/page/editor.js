@@ -1,6 +1,6 @@
 // The value editor. A value is edited as text only if a textarea preserves it exactly, and otherwise in hexadecimal.
 
-import { fromBytes, identity, plainName, size, toBytes } from "./bytes.js";
+import { HIDDEN, fromBytes, identity, plainName, revealed, size, toBytes } from "./bytes.js";
 import { call } from "./calls.js";
 import { putCommand } from "./command.js";
 import { differences } from "./differences.js";
@@ -15,6 +15,10 @@ import { message } from "./session.js";
 
 /** The control characters that a textarea does not preserve: all except tabs and line breaks. */
 const NOT_PRESERVED = /[\u0000-\u0008\u000b\u000c\u000e-\u001f]/;
+/** The number of lines with invisible characters that are listed under the text. */
+const LISTED_LINES = 5;
+/** The number of characters that are shown before the first invisible one of a line, and in all. */
+const [LEAD, EXCERPT] = [30, 100];
 /** The debounce delay for syntax checks, in ms. */
 const PAUSE = 300;
 
@@ -37,6 +41,27 @@ function form(value) {
   const digits = Array.from(toBytes(value), (byte) => byte.toString(16).padStart(2, "0"));
   const lines = digits.map((digit, place) => digit + (place % 32 === 31 ? "\n" : " "));
   return { isText: false, text: lines.join("").trim(), read: unhex };
+}
+
+/**
+ * Lists the lines that have invisible characters, because a textarea cannot show them.
+ * @param {string} text
+ */
+function hiddenCharacters(text) {
+  const found = text.split("\n").flatMap((line, place) => {
+    const first = line.search(HIDDEN);
+    const start = Math.max(0, first - LEAD);
+    return first < 0 ? [] : [{ number: place + 1, excerpt: line.slice(start, start + EXCERPT) }];
+  });
+  if (found.length === 0) return null;
+
+  return h(
+    "div",
+    { class: "note warn breaks" },
+    h("p", {}, "The value has invisible characters, which can change how the text above appears. They are saved unless you delete them."),
+    found.slice(0, LISTED_LINES).map(({ number, excerpt }) => h("p", {}, `Line ${number}: `, h("span", { class: "mono" }, revealed(excerpt)))),
+    found.length > LISTED_LINES && h("p", {}, `Further lines with such characters: ${found.length - LISTED_LINES}.`),
+  );
 }
 
 /**
@@ -74,6 +99,7 @@ export function editor({ entry, start = "", done, cancel, until }) {
   const verdict = h("span", { class: "grow", role: "status" });
   const tidy = h("button", { type: "button", hidden: true }, "Format");
   const lease = h("input", { class: "mono", "aria-label": "Lease", placeholder: "none", value: entry?.lease ?? "", size: 18, spellcheck: "false" });
+  const invisible = h("div", { class: "contents" }, hiddenCharacters(text));
   const place = h("div", { class: "body stack" });
 
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -82,6 +108,7 @@ export function editor({ entry, start = "", done, cancel, until }) {
   const examine = () => {
     clearTimeout(timer);
     timer = setTimeout(async () => {
+      fill(invisible, hiddenCharacters(area.value));
       const mine = (asked += 1);
       const kind = /** @type {Format} */ (format.value);
       const { problem, formatted } = await check(kind, area.value).catch((error) => ({ problem: message(error), formatted: null }));
@@ -179,6 +206,7 @@ export function editor({ entry, start = "", done, cancel, until }) {
     !isText && h("p", { class: "note" }, "This value is not plain text, so it is edited in hexadecimal to preserve every byte."),
     h("div", { class: "row" }, isText && h("span", { class: "narrow-field" }, format), verdict, tidy),
     area,
+    invisible,
     h("label", { class: "row" }, "Lease", h("span", { class: "lease-field" }, lease), h("span", { class: "soft" }, "The key is deleted when the lease expires.")),
     h("div", { class: "row end" }, h("button", { type: "button", onclick: () => void close() }, "Cancel"), h("button", { type: "button", class: "main", title: "Ctrl+s", onclick: () => void save() }, entry ? "Save …" : "Create …")),
   );

@@ -1,5 +1,6 @@
 // Detects the format of a value, and pretty-prints JSON without altering any token.
 
+import { revealed } from "./bytes.js";
 import { call } from "./calls.js";
 import { h } from "./dom.js";
 
@@ -79,7 +80,7 @@ export function indent(json) {
 }
 
 /**
- * Adds syntax highlighting to JSON.
+ * Adds syntax highlighting to JSON, and reveals invisible characters. A long text is returned as it is, for the caller to cut.
  * @param {string} json
  * @returns {Child[]}
  */
@@ -94,7 +95,7 @@ export function colour(json) {
     end = match.index + token.length;
     const isName = token.startsWith('"') && /^\s*:/.test(json.slice(end, end + 20));
     const kind = isName ? "name" : token.startsWith('"') ? "string" : /^[\w-]/.test(token) ? "word" : "";
-    parts.push(kind ? h("span", { class: `json-${kind}` }, token) : token);
+    parts.push(kind ? h("span", { class: `json-${kind}` }, revealed(token)) : token);
   }
   return [...parts, json.slice(end)];
 }

@@ -1,6 +1,6 @@
 // The pane that shows one key and offers the actions on it.
 
-import { count, dump, identity, name, plainName, size, toBase64, toBytes } from "./bytes.js";
+import { count, dump, identity, name, plainName, revealed, size, toBase64, toBytes } from "./bytes.js";
 import { call } from "./calls.js";
 import { command, follows, keyWords, renameCommand } from "./command.js";
 import { ask, notify } from "./dialogs.js";
@@ -251,7 +251,8 @@ export function valueView(entry) {
     const whole = /** @type {() => import("./dom.js").Child[]} */ (formats[choice.value])();
     const [first] = whole;
     const isCut = !isWhole && whole.length === 1 && typeof first === "string" && first.length > SHOWN;
-    fill(place, isCut ? String(first).slice(0, SHOWN) : whole);
+    const parts = isCut ? [String(first).slice(0, SHOWN)] : whole;
+    fill(place, parts.map((part) => (typeof part === "string" ? revealed(part) : part)));
     note.hidden = !isCut;
     if (isCut) fill(note, h("span", { class: "soft" }, "The value is truncated."), h("button", { onclick: () => draw(true) }, "Show all"));
   }

@@ -48,7 +48,7 @@ export function overview(main) {
       const drawn = h("div", { class: "contents" }, draw(found));
       if (!drawn.isEqualNode(node)) fill(node, [...drawn.children]);
     }
-    if (!sections[0]?.node.isConnected) fill(place, sections.map(({ draw, node }) => [draw === traffic && load, node]));
+    if (!sections[0]?.node.isConnected) fill(place, sections.map(({ draw, node }) => [node, draw === traffic && load]));
   }
 
   /** Shows the history that the members keep, unless none of them reports. The overview does not wait for it. */

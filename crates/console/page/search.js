@@ -1,6 +1,6 @@
 // The view "Search": searches keys and values at one revision.
 
-import { identity, name } from "./bytes.js";
+import { identity, name, revealed } from "./bytes.js";
 import { call } from "./calls.js";
 import { copied, line, quote, spanWords } from "./command.js";
 import { fill, h } from "./dom.js";
@@ -86,6 +86,6 @@ function place({ key, excerpt }) {
     "li",
     {},
     h("a", { class: "mono", href: `#keys/${encodeURIComponent(identity(key))}` }, name(key)),
-    excerpt && h("div", { class: "mono soft cut" }, excerpt[0], h("mark", {}, excerpt[1]), excerpt[2]),
+    excerpt && h("div", { class: "mono soft cut" }, revealed(excerpt[0]), h("mark", {}, revealed(excerpt[1])), revealed(excerpt[2])),
   );
 }

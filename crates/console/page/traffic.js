@@ -78,7 +78,7 @@ export function loadCharts({ total, rows, missing }) {
   return [
     loadChart("Load of all calls", all),
     loadChart("Load of puts, deletes and transactions", writes),
-    h("p", { class: "soft" }, "Load weights requests, writes, bytes and events by their cost. ", lacking, h("a", { href: "#top" }, "Find its cause"), "."),
+    h("p", { class: "soft" }, "Load has no unit: it weights requests, writes, bytes and events by their cost. ", lacking, h("a", { href: "#top" }, "Find its cause"), "."),
   ];
 }
 

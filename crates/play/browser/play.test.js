@@ -73,12 +73,21 @@ test("acknowledged writes are verified, and earlier states can be reviewed", () 
     await page.getByRole("button", { name: "Stop writing" }).click();
   }));
 
+test("the list of lessons shows that it goes on, until its end", () =>
+  visit(browser, url, async (page) => {
+    const more = page.getByRole("button", { name: "More lessons" });
+    await more.click();
+    await page.waitForFunction(() => (document.querySelector(".lessons")?.scrollTop ?? 0) > 0);
+    await page.locator(".lessons button").last().focus();
+    await more.waitFor({ state: "hidden" });
+  }));
+
 test("a lesson, on a narrow dark screen", () =>
   visit(
     browser,
     url,
     async (page) => {
-      await page.getByText("All lessons").click();
+      await page.getByText(/^All \d+ lessons$/).click();
       await page.getByRole("button", { name: "Lost updates and transactions" }).click();
       await page.getByRole("button", { name: "Start lesson" }).click();
       const over = page.getByText("The lesson is over.", { exact: false });

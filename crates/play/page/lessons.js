@@ -19,8 +19,14 @@ export function lessons(known, execute) {
     { class: "lessons" },
     known.map(([name, text]) => h("li", {}, h("button", { class: "quiet", title: `lesson ${name}`, onclick: () => execute(`lesson ${name}`) }, text))),
   );
+  // Some systems hide scroll bars, so a button shows that the list goes on.
+  const more = h("button", { class: "more-lessons", onclick: () => list.scrollBy({ top: 0.8 * list.clientHeight }) }, "More lessons ↓");
+  const showMore = () => more.classList.toggle("at-end", list.scrollTop + list.clientHeight >= list.scrollHeight - 1);
+  list.addEventListener("scroll", showMore);
+  new ResizeObserver(showMore).observe(list);
+
   // In the single-column layout, an expanded list would push the members far down the page.
-  const choice = h("details", { open: !matchMedia("(max-width: 1000px)").matches }, h("summary", {}, "All lessons"), list);
+  const choice = h("details", { open: !matchMedia("(max-width: 1000px)").matches }, h("summary", {}, `All ${known.length} lessons`), list, more);
 
   const drawTitle = part(title, (/** @type {string} */ text) => text);
   const drawSaid = part(said, (/** @type {[Tone, string][]} */ lines) =>
