@@ -34,6 +34,10 @@ enum Value {
     Duration(Duration),
 }
 
+fn wrong_type(name: &str, wanted: Kind) -> ! {
+    panic!("flag {name} is not of type {wanted:?} in the table")
+}
+
 /// The flags of a command, with their values.
 #[derive(Clone, Debug)]
 pub struct Flags {
@@ -67,21 +71,25 @@ impl Flags {
         &self.known.get(name).unwrap_or_else(|| panic!("flag {name} is not in the table")).1
     }
 
+    /// Returns the value of a boolean flag. Like the other lookups, it panics if the table gives the flag another type.
     pub fn bool(&self, name: &str) -> bool {
-        matches!(self.value(name), Value::Bool(true))
+        match self.value(name) {
+            Value::Bool(value) => *value,
+            _ => wrong_type(name, Kind::Bool),
+        }
     }
 
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(number) => *number,
-            _ => 0,
+            _ => wrong_type(name, Kind::Int),
         }
     }
 
     pub fn uint(&self, name: &str) -> u64 {
         match self.value(name) {
             Value::Uint(number) => *number,
-            _ => 0,
+            _ => wrong_type(name, Kind::Uint),
         }
     }
 
@@ -89,7 +97,7 @@ impl Flags {
     pub fn bytes(&self, name: &str) -> Bytes {
         match self.value(name) {
             Value::Text(bytes) => bytes.clone(),
-            _ => Bytes::new(),
+            _ => wrong_type(name, Kind::Text),
         }
     }
 
@@ -100,7 +108,7 @@ impl Flags {
     pub fn list(&self, name: &str) -> Vec<String> {
         match self.value(name) {
             Value::List(items) => items.clone(),
-            _ => Vec::new(),
+            _ => wrong_type(name, Kind::List),
         }
     }
 
@@ -118,7 +126,7 @@ impl Flags {
     pub fn duration(&self, name: &str) -> Duration {
         match self.value(name) {
             Value::Duration(duration) => *duration,
-            _ => Duration::ZERO,
+            _ => wrong_type(name, Kind::Duration),
         }
     }
 
@@ -170,7 +178,8 @@ impl Flags {
         self.specs().find(|spec| spec.short == Some(short))
     }
 
-    fn long_is_bool(&self, name: &str) -> bool {
+    /// Whether the command has a boolean flag of this name.
+    pub fn is_bool(&self, name: &str) -> bool {
         self.known.get(name).is_some_and(|(spec, _)| spec.kind == Kind::Bool)
     }
 
@@ -182,7 +191,7 @@ impl Flags {
     fn takes_next(&self, word: &str) -> bool {
         match word.strip_prefix("--") {
             Some(_) if word.contains('=') => false,
-            Some(name) => !self.long_is_bool(name),
+            Some(name) => !self.is_bool(name),
             None => word.len() == 2 && word.starts_with('-') && !self.short_is_bool(&word[1..]),
         }
     }
@@ -507,5 +516,12 @@ mod tests {
         assert_eq!(comma_separated(""), Ok(vec![]));
         assert!(comma_separated("a\"b").is_err());
         assert!(comma_separated("\"open").is_err());
+    }
+
+    #[test]
+    #[should_panic(expected = "flag prefix is not of type Bool")]
+    fn a_lookup_of_the_wrong_type_panics() {
+        static PREFIX: FlagSpec = FlagSpec::new("prefix", Kind::Text, "");
+        Flags::new([&PREFIX]).bool("prefix");
     }
 }

@@ -87,9 +87,12 @@ fn moment(text: &str) -> Result<Moment, String> {
 /// Repeats those of these flags that were given, for a shell. Each begins with a space.
 pub fn repeat(flags: &Flags, names: &[&str]) -> String {
     let values = names.iter().flat_map(|name| flags.repeated(name).iter().map(move |value| (name, value)));
-    let words = values.map(|(name, value)| match flags.bool(name) {
-        true => format!(" --{name}"),
-        false => format!(" --{name}={}", shell_word(value)),
+    let words = values.map(|(name, value)| {
+        if flags.is_bool(name) && flags.bool(name) {
+            format!(" --{name}")
+        } else {
+            format!(" --{name}={}", shell_word(value))
+        }
     });
     words.collect()
 }
