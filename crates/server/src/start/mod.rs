@@ -15,6 +15,7 @@ mod first_start;
 pub(crate) mod lock_holder;
 mod network;
 mod options;
+mod pipeline;
 mod restart;
 pub(crate) mod run_error;
 mod shipper;
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 use api::grpc::Workers;
 use crossbeam_channel::{Sender as Ending, bounded};
-use datadir::admission::{self, Directory, LostEntries, Notice, Overrides, REPLACE, Reason, State};
+use datadir::admission::{self, Directory, Notice, Overrides, REPLACE, Reason, State};
 use datadir::stored::Stored;
 use env::{Clock, Disk};
 use member::applying::Applying;
@@ -46,11 +47,8 @@ use crate::driver::lanes::{self, LANE_COUNT};
 use crate::driver::log_thread::{LogThread, LogWriter};
 use crate::driver::mailbox::mailbox;
 use crate::driver::raft_thread::RaftThread;
-use crate::driver::store_threads::{
-    BackendSignal, CommitIntervals, CompactionThread, CompactionWork, SnapshotThread,
-};
+use crate::driver::store_threads::{BackendSignal, SnapshotThread};
 use crate::driver::threads::{Threads, join};
-use crate::driver::watching::Watching;
 use crate::driver::{Common, Fatal, Work, purge, scrub};
 use crate::joining::discovery::registry::DiscoveryError;
 use crate::joining::refusals::{ClusterNotLost, DirectoryInUse, StillRunning};
@@ -62,6 +60,7 @@ use bootstrap::Parts;
 use first_start::{ask_cluster, discover};
 use lock_holder::warn_of_holder;
 use network::Network;
+use pipeline::{Pipeline, compaction_thread, raft_settings, watch_thread};
 use shipper::Shipper;
 
 #[doc(hidden)]
@@ -311,7 +310,7 @@ struct Findings {
 fn assemble(
     (common, work): (Common, Work),
     options: &Options,
-    parts: Parts,
+    mut parts: Parts,
     workers: Arc<Workers>,
     network: Network,
     findings: Findings,
@@ -320,18 +319,14 @@ fn assemble(
     let setup = &options.bootstrap;
     initialize_state(&common, options, &parts);
     let (ending, ended) = bounded(0);
-    let (to_compaction, compactions) = mailbox();
-    let (to_snapshots, snapshots) = mailbox();
     let (to_background, task_events) = unbounded_channel();
-    let (compacted, last_compacted) = watch::channel(parts.store.compacted_revision());
     let (published, is_published) = watch::channel(false);
     let backend = BackendSignal::new(parts.backend.clone(), setup.backend_batch_limit).within(options.memory);
+    let (hub, hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
+    let (to_compaction, compaction) = compaction_thread(&common, options, &mut parts, &backend, &ended);
+
+    // The peer transport, the backup agent, and the handle for requests.
     let backlog = Backlog::new(options.memory, options.max_request_bytes, backend.clone());
-    let (hub, mut hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
-    if let Some(shares) = options.memory {
-        hub_worker.limit_catch_up(shares.watch_stream_bytes());
-        hub_worker.limit_revision(shares.watch_revision_bytes());
-    }
     let guard =
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
     let gate = StartupGate::guarded(!directory.needs_confirmation(), guard);
@@ -340,21 +335,13 @@ fn assemble(
         options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let archived_index = shipper.as_ref().map(Shipper::archived_index);
-    let extras = Extras { hub: hub.clone(), compacted: last_compacted, backups, is_compat_chosen };
+    let extras =
+        Extras { hub: hub.clone(), compacted: compaction.finished.subscribe(), backups, is_compat_chosen };
     let node = Node::new(&common, options, &parts, &peers, extras);
-    // Under a soft limit, nothing would take memory back from a watcher that has stopped reading.
-    if let (Some(budget), Some(_)) =
-        (node.parts().budget.clone(), options.memory.and_then(|shares| shares.hard()))
-    {
-        hub_worker.charge_batches_by_reader(move |reader, bytes| budget.admit_events_for(reader, bytes));
-    }
+
+    // The log thread.
     let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
     let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;
-    if let Some(job) = parts.resume_compaction {
-        compacted.send_replace(job.revision() - 1);
-        let _ = to_compaction.send(CompactionWork { job });
-    }
-
     let log_thread = LogThread {
         log: log.clone(),
         work: work.log,
@@ -363,12 +350,16 @@ fn assemble(
         backend: parts.backend.clone(),
         common: common.clone(),
     };
-    let watching = Watching::new(hub.clone(), hub_worker, common.clock.clone());
+
+    // The apply thread, and the threads that it gives work to.
+    let (to_snapshots, snapshots) = mailbox();
+    let snapshot = SnapshotThread { work: snapshots, backend: parts.backend.clone(), common: common.clone() };
+    let watching = watch_thread(hub, hub_worker, &node, &common, options);
     let outputs = Outputs {
         watching: watching.clone(),
         backend: backend.clone(),
         compactions: to_compaction,
-        compacted: compacted.clone(),
+        compacted: compaction.finished.clone(),
         snapshots: to_snapshots,
         duties: to_background,
         tap: shipper.as_ref().map(Shipper::tap),
@@ -377,23 +368,12 @@ fn assemble(
         ServerHooks::new(&common, options, node.id(), parts.shared.clone(), outputs, &peers.transport);
     let rules = Applying::new(applying(options), parts.applier, parts.shared.clone(), parts.snapshot_index);
     let machine = Arc::new(Mutex::new(Machine { rules, around, snap_dir: setup.snap_dir() }));
-    let apply_thread = ApplyThread { machine: machine.clone(), work: work.apply };
-    let mut settings = member::machine::Settings {
-        heartbeat: setup.heartbeat,
-        fast_failover: options.fast_failover,
-        max_unsynced_bytes: options.max_unsynced_bytes,
-        abstains_through: None,
-    };
-    let member_dir = setup.member_dir();
-    if let Some(lost) =
-        LostEntries::resume(&*common.disk, &member_dir, &directory, options.integrity.self_repair)
-    {
-        settings.abstains_through = Some(lost.term);
-        let node = node.clone();
-        workers.spawn_on(0, move || background::abstention::watch(node, lost, member_dir));
-    }
+    let apply = ApplyThread { machine: machine.clone(), work: work.apply };
+
+    // The Raft thread.
+    let settings = raft_settings(&common, options, &directory, &node, &workers);
     let (catch_up, catch_up_thread) = CatchUpHandle::new(common.clone(), setup, parts.backend.clone());
-    let raft_thread = RaftThread {
+    let raft = RaftThread {
         catch_up,
         member: parts.member,
         inputs: work.raft,
@@ -401,52 +381,27 @@ fn assemble(
         machine,
         backend: parts.backend.clone(),
         transport: peers.transport.clone(),
-        inbox: peers.inbox,
+        inbox: peers.inbox.clone(),
         settings,
         leader_priority: options.leader_priority,
         shared: parts.shared.clone(),
         heartbeat: setup.heartbeat,
         common: common.clone(),
     };
-    let compaction_thread = CompactionThread {
-        store: parts.store,
-        backend: backend.clone(),
-        work: compactions,
-        pause: options.compaction_pause,
-        ending: ended.clone(),
-        finished: compacted,
-        common: common.clone(),
-    };
-    let snapshot_thread =
-        SnapshotThread { work: snapshots, backend: parts.backend.clone(), common: common.clone() };
 
+    // The tasks on the workers.
     lanes::start(&workers, &common);
     peers.side.set_node(Some(node.clone()));
     background::start(&node, &workers, options, task_events, published);
     if !gate.is_open() {
-        let (client, fatal) = (peers.client.clone(), common.fatal.clone());
+        let client = peers.client.clone();
+        let fatal = common.fatal.clone();
         workers.spawn_on(0, move || gate.open_when_admitted(directory, client, fatal));
     }
 
-    let mut threads = Threads::default();
-    raft_thread.start(&mut threads)?;
-    let (transport, side) = (peers.transport, peers.side);
-    threads.then(move || {
-        transport.stop();
-        side.set_node(None);
-    });
-    apply_thread.start(&mut threads)?;
-    shipper.map_or(Ok(()), |shipper| shipper.start(&mut threads))?;
-    compaction_thread.start(&mut threads)?;
-    snapshot_thread.start(&mut threads)?;
-    log_thread.start(&mut threads)?;
-    let intervals = CommitIntervals {
-        interval: options.backend_batch_interval,
-        light_load_interval: options.small_batch_interval,
-    };
-    backend.start(intervals, &common, &mut threads)?;
-    let watch_thread = watching.clone();
-    threads.start_low_latency("watch", move || watch_thread.run(), move || watching.close())?;
+    let pipeline =
+        Pipeline { raft, peers, apply, shipper, compaction, snapshot, log: log_thread, backend, watching };
+    let mut threads = pipeline.start(&common, options)?;
     scrub::start(&common, options, scrubbed, ended.clone(), &mut threads)?;
     purge::start(&common, options, parts.backend, archived_index, ended, &mut threads)?;
     threads.start("catch-up", catch_up_thread, || {})?;
