@@ -1,7 +1,6 @@
 //! Tests the storage layer against a directory, and against a mock S3 server on loopback that enforces the rules of
 //! real ones.
 
-#[allow(dead_code, reason = "each test uses a part")]
 use std::iter::repeat_n;
 use std::time::Duration;
 

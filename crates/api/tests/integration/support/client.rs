@@ -1,7 +1,5 @@
 //! A low-level gRPC client built on `h2`, for checking exact frames and messages.
 
-#![allow(dead_code)]
-
 use std::net::SocketAddr;
 use std::time::Duration;
 

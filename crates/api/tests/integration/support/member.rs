@@ -1,7 +1,5 @@
 //! A fake member without Raft. Every proposal is committed and applied immediately, on an in-memory disk.
 
-#![allow(dead_code)]
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};

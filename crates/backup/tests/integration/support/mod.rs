@@ -1,7 +1,5 @@
 //! A simulated member that applies generated requests, takes full backups, and writes its Raft log to chunks.
 
-#![allow(dead_code, reason = "each test uses a part")]
-
 pub mod s3;
 
 use std::io::Read as _;

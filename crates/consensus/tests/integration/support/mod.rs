@@ -1,5 +1,4 @@
 //! An in-memory cluster: nodes, their simulated disks, and a network that delivers messages in order or drops them.
-#![allow(dead_code)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,8 +1,5 @@
 //! A fake store that consists only of its history.
 
-// Each test binary uses a different subset of this module.
-#![allow(dead_code)]
-
 use std::sync::Arc;
 use std::sync::Mutex;
 

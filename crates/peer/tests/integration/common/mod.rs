@@ -1,7 +1,5 @@
 //! Test fixtures: transports on loopback, with a handler that records its calls instead of running Raft.
 
-#![allow(dead_code)]
-
 pub mod security;
 
 use std::collections::BTreeSet;
