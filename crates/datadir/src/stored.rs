@@ -117,16 +117,7 @@ impl<'a> Stored<'a> {
             // Opening the directory reports an unreadable snapshot.
             let _ = cluster.correct_restored(&snapshot);
         }
-        if cluster.version().is_none_or(|version| version < Version::new(3, 6, 0)) {
-            // Releases before 3.6 do not keep the members in the database up to date, so correct them from the snapshot
-            // and the WAL. If that fails, the members stay unchanged.
-            let _ = cluster.correct(&snapshot, committed);
-        }
-        for change in committed.iter().filter(|entry| entry.index > applied.index).filter_map(conf_change) {
-            // Ignore a change that cannot be applied. Either the cluster rejected it too when it was committed, or
-            // the stored membership already includes it.
-            let _ = cluster.apply(&change);
-        }
+        apply_changes(&mut cluster, &snapshot, committed, applied.index);
         // An entry that a sole voter has stored is committed, whatever its stored commit index says.
         for change in uncommitted.iter().filter_map(conf_change) {
             if cluster.voters().map(|voter| voter.id).eq([ids.member]) {
@@ -136,14 +127,9 @@ impl<'a> Stored<'a> {
 
         // etcd 3.5 and later store the Raft term in the database. If the term is missing and the directory was not
         // just restored, an older release wrote the database.
-        let predates_terms = applied.term == 0 && !is_restored;
-        let shown_by_entries: Vec<Releases> = committed.iter().filter_map(publisher).collect();
-        let releases = if shown_by_entries.contains(&Releases::Upgraded) {
-            Releases::Upgraded
-        } else if shown_by_entries.contains(&Releases::Upstream) || predates_terms {
-            Releases::Upstream
-        } else {
-            Releases::Unknown
+        let releases = match releases_in(committed) {
+            Releases::Unknown if applied.term == 0 && !is_restored => Releases::Upstream,
+            releases => releases,
         };
 
         // The first elected leader has term 2.
@@ -171,6 +157,33 @@ impl History {
     pub fn others(&self) -> Vec<Vec<String>> {
         let is_other = |member: &&Member| member.id != self.own;
         self.cluster.members().filter(is_other).map(|member| member.peer_urls.clone()).collect()
+    }
+}
+
+/// Brings the members from the database, which has applied the entry `applied`, up to the end of `committed`.
+fn apply_changes(cluster: &mut Cluster, snapshot: &Snapshot, committed: &[Entry], applied: u64) {
+    if cluster.version().is_none_or(|version| version < Version::new(3, 6, 0)) {
+        // Releases before 3.6 do not keep the members in the database up to date, so correct them from the snapshot and
+        // the WAL. If that fails, the members stay unchanged.
+        let _ = cluster.correct(snapshot, committed);
+    }
+
+    for change in committed.iter().filter(|entry| entry.index > applied).filter_map(conf_change) {
+        // Ignore a change that cannot be applied. Either the cluster rejected it too when it was committed, or the
+        // stored membership already includes it.
+        let _ = cluster.apply(&change);
+    }
+}
+
+/// Returns the newest kind of release that has published a member's attributes in `entries`.
+fn releases_in(entries: &[Entry]) -> Releases {
+    let publishers: Vec<Releases> = entries.iter().filter_map(publisher).collect();
+    if publishers.contains(&Releases::Upgraded) {
+        Releases::Upgraded
+    } else if publishers.contains(&Releases::Upstream) {
+        Releases::Upstream
+    } else {
+        Releases::Unknown
     }
 }
 

@@ -147,7 +147,7 @@ impl Output<'_> {
         commit(&self.open()?, marks)
     }
 
-    /// Writes each key under the revision that precedes it in `keys`, and raises the store to `revision`.
+    /// Writes one record for each revision, key and put in `keys`, and raises the store to `revision`.
     fn write_keys(&self, mut keys: Vec<(i64, &Bytes, Put)>, revision: i64) -> Result<(), Error> {
         keys.sort_by_key(|(revision, ..)| *revision);
         let backend = self.open()?;

@@ -98,14 +98,10 @@ pub(super) fn open_log(
         log::info!("the database from the leader is ahead of the WAL; the leader will send the entries in between",
             "consistent-index" => consistent.index, "commit-index" => hard_state.commit);
     } else {
-        if consistent.index > last {
+        if let Some(last) = end_before_database(backend, &replayed.entries, last, replayed.hard_state.commit)
+        {
             return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
         }
-        if backend.has_all_checksums() && has_outdated_entry(&replayed.entries, consistent) {
-            let last = replayed.hard_state.commit.min(consistent.index - 1);
-            return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
-        }
-
         hard_state.commit = hard_state.commit.max(consistent.index);
         correct_members(backend, &snapshot, &replayed.entries)?;
     }
@@ -158,6 +154,19 @@ pub(super) fn open_log(
         trimmer,
         hard_state,
     })
+}
+
+/// Returns where the WAL's valid entries end, if it lacks the entry that the database applied last. `last` and `commit`
+/// are the WAL's last index and its stored commit index.
+fn end_before_database(backend: &Backend, entries: &[Entry], last: u64, commit: u64) -> Option<u64> {
+    let applied = backend.consistent_position();
+    if applied.index > last {
+        Some(last)
+    } else if backend.has_all_checksums() && has_outdated_entry(entries, applied) {
+        Some(commit.min(applied.index - 1))
+    } else {
+        None
+    }
 }
 
 fn correct_members(backend: &Backend, snapshot: &Snapshot, entries: &[Entry]) -> Result<(), Error> {
