@@ -436,7 +436,7 @@ test("the overview, Members and Backups while members fail", async () => {
       await page.getByText("Tolerates 1 more failure").waitFor();
       assert.equal(await page.getByRole("table", { name: "Members" }).locator("tbody tr").count(), 3);
       assert.equal(await page.locator("figure").count(), 0);
-      await page.getByRole("button", { name: "Charts" }).click();
+      await page.getByRole("button", { name: "Show charts" }).click();
       assert.match(await page.locator("figure", { hasText: "Memory" }).first().innerText(), /\d MB\s+0 B\s+3 min ago\s+now/);
     });
     await cluster.members[2]?.end();

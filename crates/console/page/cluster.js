@@ -213,7 +213,7 @@ export function cluster(main) {
       alarms.length > 0 && !facts().readOnly && h("p", { class: "row end" }, h("button", { onclick: () => void disarm(alarms) }, alarms.length > 1 ? "Disarm all" : "Disarm")),
       comparison(all, leader ?? null),
       members.length > 0 && alive.length > 0 && quorum,
-      alive.length > 0 && h("p", { class: "row end" }, h("button", { onclick: toggleCharts, "aria-pressed": String(showsCharts) }, "Charts since you opened this page")),
+      alive.length > 0 && h("p", { class: "row end" }, h("button", { onclick: toggleCharts, "aria-pressed": String(showsCharts) }, "Show charts")),
       h("div", { class: "cards" }, all.map(({ member, status }) => (status ? card(status, member, leader ?? null) : member && unreachedCard(member)))),
       !facts().readOnly && alive.length > 0 && maintenance(alive),
       command("endpoint", "status", "--cluster", "--write-out=table"),
