@@ -12,12 +12,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [endpoints, ca_file, user, key] = &args[..] else {
         return Err("usage: tls_login ENDPOINTS CA_FILE USER KEY".into());
     };
-    let ca = std::fs::read(ca_file).map_err(|error| format!("{ca_file}: {error}"))?;
     let password = std::env::var("ETCD_PASSWORD").map_err(|error| format!("ETCD_PASSWORD: {error}"))?;
 
-    // If the cluster requires a client certificate, add `.identity_pem(certificate, key)`.
+    // If the cluster requires a client certificate, add `.identity_files(certificate, key)`.
     let client = Client::builder(endpoints.split(','))
-        .ca_pem(ca)
+        .ca_file(ca_file)
         .password(user, password)
         .call_timeout(Duration::from_secs(5))
         .connect()

@@ -1,8 +1,11 @@
 //! Configures and connects a [`Client`].
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
+use tls::source::{CaSource, IdentitySource};
 
 use crate::client::ClusterCheck;
 use crate::{
@@ -14,7 +17,7 @@ use crate::{
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let client = client::Client::builder(["https://etcd.example.com:2379"])
-///     .ca_pem(std::fs::read("ca.crt")?)
+///     .ca_file("ca.crt")
 ///     .password("app", std::env::var("ETCD_PASSWORD")?)
 ///     .call_timeout(std::time::Duration::from_secs(5))
 ///     .connect()
@@ -27,17 +30,11 @@ use crate::{
 #[non_exhaustive]
 pub struct ClientBuilder {
     pub(crate) options: Options,
-    ca: Option<Vec<u8>>,
-    identity: Option<Identity>,
+    ca: Option<CaSource>,
+    identity: Option<IdentitySource>,
     call_timeout: Option<Duration>,
     namespace: Namespace,
     sync_interval: Duration,
-}
-
-#[derive(Clone)]
-struct Identity {
-    certificate: Vec<u8>,
-    key: Vec<u8>,
 }
 
 impl Client {
@@ -75,14 +72,33 @@ impl ClientBuilder {
 
     /// Uses TLS, and trusts the CAs in this PEM text instead of the system's.
     pub fn ca_pem(mut self, certificates: impl AsRef<[u8]>) -> Self {
-        self.ca = Some(certificates.as_ref().to_vec());
+        self.ca = Some(CaSource::Pem(certificates.as_ref().to_vec()));
+        self
+    }
+
+    /// Like [`ClientBuilder::ca_pem`], but new connections also trust the CAs that are later added to the file. A removed
+    /// CA stays trusted until the program creates another client.
+    pub fn ca_file(mut self, path: impl AsRef<Path>) -> Self {
+        self.ca = Some(CaSource::File(path.as_ref().display().to_string()));
         self
     }
 
     /// Uses TLS, and presents this client certificate. Both arguments are PEM text.
     pub fn identity_pem(mut self, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
-        self.identity =
-            Some(Identity { certificate: certificate.as_ref().to_vec(), key: key.as_ref().to_vec() });
+        self.identity = Some(IdentitySource::Pem {
+            certificate: certificate.as_ref().to_vec(),
+            key: key.as_ref().to_vec(),
+        });
+        self
+    }
+
+    /// Like [`ClientBuilder::identity_pem`], but follows renewals: each new connection presents what the files contain at
+    /// that time. While they are missing or do not match, it presents the previous certificate.
+    pub fn identity_files(mut self, certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> Self {
+        self.identity = Some(IdentitySource::Files {
+            certificate: certificate.as_ref().display().to_string(),
+            key: key.as_ref().display().to_string(),
+        });
         self
     }
 
@@ -122,7 +138,7 @@ impl ClientBuilder {
     /// Fails if a setting is invalid, if the login is refused, or after three dial timeouts. The error then says why
     /// the connection failed.
     pub async fn connect(mut self) -> Result<Client, Error> {
-        self.load_pem()?;
+        self.load_certificates()?;
         let timeout = self.options.effective_dial_timeout().saturating_mul(3);
         let has_one_endpoint = self.options.endpoints.len() == 1 && self.sync_interval.is_zero();
         let cluster_check = if has_one_endpoint { ClusterCheck::Off } else { ClusterCheck::On };
@@ -134,12 +150,7 @@ impl ClientBuilder {
             ..Client::start(self.options, cluster_check)?
         };
 
-        let first = client.for_background(true);
-        let connected = async {
-            first.connection().await;
-            first.login(None).await
-        };
-        client.with_timeout(timeout).within_deadline(pb::AuthenticateRequest::PATH, connected).await?;
+        client.log_in_within(timeout).await?;
 
         if !self.sync_interval.is_zero() {
             endpoint_sync::start(&client, self.sync_interval);
@@ -147,14 +158,14 @@ impl ClientBuilder {
         Ok(client)
     }
 
-    fn load_pem(&mut self) -> Result<(), Error> {
+    fn load_certificates(&mut self) -> Result<(), Error> {
         if self.ca.is_none() && self.identity.is_none() {
             return Ok(());
         }
 
         let invalid = |message| Error::Rpc { code: Code::InvalidArgument, message };
         if self.options.tls.is_some() {
-            return Err(invalid("set either Options::tls, or ca_pem and identity_pem".to_owned()));
+            return Err(invalid("set either Options::tls, or the builder's CAs and identity".to_owned()));
         }
         let mut endpoints = self.options.endpoints.iter().map(|text| Endpoint::parse(text));
         if let Some(plain) = endpoints.find(|endpoint| endpoint.encryption == Encryption::Never) {
@@ -164,9 +175,50 @@ impl ClientBuilder {
             )));
         }
 
-        let identity = self.identity.as_ref().map(|identity| (&identity.certificate[..], &identity.key[..]));
-        let connector = tls::Connector::from_pem(self.ca.as_deref(), identity, &["h2"]);
+        let report =
+            Arc::new(|warning: &tls::Warning| tracing::warn!(details = ?warning.fields, "{}", warning.text));
+        let connector = tls::Connector::from_sources(self.ca.take(), self.identity.take(), &["h2"], report);
         self.options.tls = Some(connector.map_err(|error| invalid(error.to_string()))?);
         Ok(())
+    }
+}
+
+impl Client {
+    /// Waits for a connection, and logs in. A timeout says which of the two steps it has ended.
+    async fn log_in_within(&self, timeout: Duration) -> Result<(), Error> {
+        let first = self.for_background(true);
+        let mut is_connected = false;
+        let steps = async {
+            first.connection().await;
+            is_connected = true;
+            first.login(None).await
+        };
+
+        match self.with_timeout(timeout).within_deadline(pb::AuthenticateRequest::PATH, steps).await {
+            Err(Error::DeadlineExceeded) if is_connected => Err(Error::Rpc {
+                code: Code::DeadlineExceeded,
+                message: format!(
+                    "connected, but the login did not finish within {timeout:?}: the cluster may be overloaded or have \
+                     no quorum; dial_timeout sets a third of this limit"
+                ),
+            }),
+            result => result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ErrorKind;
+    use crate::fake::{self, Reply};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_of_the_login_names_the_login() {
+        let client = fake::client(1, |_| Reply::Silence).await;
+
+        let error = client.log_in_within(Duration::from_secs(6)).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Timeout);
+        assert!(error.to_string().contains("the login did not finish within 6s"), "{error}");
     }
 }

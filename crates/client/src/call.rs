@@ -168,6 +168,7 @@ impl Client {
                 Err(error) => error,
             };
             if is_search && error.is_server("no leader") {
+                tracing::debug!(method = request.path, "the member has no leader; repeating a call");
                 search.after_refusal(self.shared.pool.endpoint_count()).await;
                 continue;
             }

@@ -33,6 +33,7 @@ mod election;
 mod guard;
 mod key_task;
 mod mutex;
+mod observer;
 mod session;
 #[cfg(test)]
 mod tests;

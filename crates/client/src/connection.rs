@@ -28,8 +28,9 @@ use http_body_util::combinators::MapErr;
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
@@ -43,7 +44,7 @@ use crate::client::PeerUrlHook;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::NOT_SENT;
 use crate::preface::PrefaceCheck;
-use crate::{http_status, peer_url};
+use crate::{http_status, peer_url, platform};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -498,7 +499,7 @@ async fn connect_directly(
         Address::Unix(path) => {
             let shown = path.display().to_string();
             let stream =
-                UnixStream::connect(path).await.map_err(|error| dial_error("unix", &shown, &error))?;
+                platform::connect_unix(path).await.map_err(|error| dial_error("unix", &shown, &error))?;
             is_open.store(true, Ordering::Relaxed);
 
             secure(stream, endpoint, shown, dial).await
@@ -544,24 +545,26 @@ pub(crate) async fn dial_through(host: &str, proxies: &ProxyRules) -> Result<Tcp
 /// An idle connection is probed every 15 s. The connection is closed when probes or sent data remain unacknowledged for
 /// 90 s. Options that cannot be set keep their previous values.
 pub fn detect_death(socket: &TcpStream) {
-    use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
-    env::platform::set_tcp_user_timeout(socket, DEFAULT_TCP_USER_TIMEOUT);
-    let _ = set_socket_keepalive(socket, true);
-    let _ = set_tcp_keepidle(socket, PROBE_INTERVAL);
-    let _ = set_tcp_keepintvl(socket, PROBE_INTERVAL);
+    platform::set_tcp_user_timeout(socket, DEFAULT_TCP_USER_TIMEOUT);
+    enable_tcp_keepalive(socket, PROBE_INTERVAL);
+}
+
+fn enable_tcp_keepalive(socket: &TcpStream, interval: Duration) {
+    // Windows cannot change one of the two times without the other.
+    let keepalive = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(interval);
+    let _ = SockRef::from(socket).set_tcp_keepalive(&keepalive);
 }
 
 /// Shortens the TCP timeouts that [`detect_death`] has set. gRPC connections need shorter timeouts, because calls are
 /// waiting on them and reconnecting is cheap. As in gRPC-Go, sent data must be acknowledged within the HTTP/2 keepalive
 /// timeout.
-fn shorten_tcp_timeouts(socket: &TcpStream, dial: &Dial) {
-    use rustix::net::sockopt::set_tcp_keepintvl;
+pub(crate) fn shorten_tcp_timeouts(socket: &TcpStream, dial: &Dial) {
     let user_timeout =
         if dial.keepalive_time.is_zero() { GRPC_TCP_USER_TIMEOUT } else { dial.keepalive_timeout };
     // With `TCP_USER_TIMEOUT` set, the kernel gives up after that time, however few keepalive probes it has sent. Probe
     // often, so that several probes fit into the timeout when HTTP/2 pings are disabled.
-    let _ = set_tcp_keepintvl(socket, SHORT_PROBE_INTERVAL);
-    env::platform::set_tcp_user_timeout(socket, user_timeout);
+    enable_tcp_keepalive(socket, SHORT_PROBE_INTERVAL);
+    platform::set_tcp_user_timeout(socket, user_timeout);
 }
 
 /// Performs the TLS handshake if the endpoint uses TLS, and then starts HTTP/2.
@@ -671,7 +674,7 @@ impl Pool {
 mod flow_tests;
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::{Client, Options};
 
@@ -729,34 +732,9 @@ mod tests {
         assert!(slots.len() == 2 && Arc::ptr_eq(&slot, &slots[1]));
     }
 
-    env::linux_only! {
-        #[test]
-        fn tcp_keepalive_is_configured() {
-            use rustix::net::sockopt;
-            let (address, _accepted) = server();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let stream = runtime.block_on(TcpStream::connect(address)).unwrap();
-            assert!(!sockopt::socket_keepalive(&stream).unwrap());
-            detect_death(&stream);
-            assert!(sockopt::socket_keepalive(&stream).unwrap());
-            let interval = Duration::from_secs(15);
-            assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), interval);
-            assert_eq!(sockopt::tcp_keepintvl(&stream).unwrap(), interval);
-            // `TCP_USER_TIMEOUT` overrides the probe count, so it must cover several probes.
-            assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 6 * 15_000);
-            let mut dial = plaintext_dial(&[]);
-            shorten_tcp_timeouts(&stream, &dial);
-            assert_eq!(sockopt::tcp_keepintvl(&stream).unwrap(), Duration::from_secs(5));
-            assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 30_000);
-            (dial.keepalive_time, dial.keepalive_timeout) = (Duration::from_secs(10), Duration::from_secs(6));
-            shorten_tcp_timeouts(&stream, &dial);
-            assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 6_000);
-        }
-    }
-
     const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-    pub(super) fn plaintext_dial(variables: &'static [(&str, String)]) -> Dial {
+    pub(crate) fn plaintext_dial(variables: &'static [(&str, String)]) -> Dial {
         let find = |name: &str| variables.iter().find(|(known, _)| *known == name);
         Dial {
             timeout: TEST_TIMEOUT,

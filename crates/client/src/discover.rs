@@ -60,6 +60,9 @@ fn merge(
 }
 
 async fn look_up(name: &str) -> Result<Vec<Srv>, String> {
+    if !crate::platform::HAS_RESOLV_CONF {
+        return Err("SRV discovery is not supported on this system".to_owned());
+    }
     dns::srv(name).await.map_err(|error| error.to_string())
 }
 

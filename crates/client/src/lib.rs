@@ -69,6 +69,8 @@ mod endpoint_sync;
 mod error;
 mod error_kind;
 #[cfg(test)]
+mod event_tests;
+#[cfg(test)]
 mod fake;
 #[doc(hidden)]
 pub mod http1;
@@ -81,6 +83,7 @@ mod list_watch;
 mod maintenance;
 mod namespace;
 mod peer_url;
+mod platform;
 mod preface;
 mod request_options;
 mod retry;
@@ -125,3 +128,7 @@ pub use proto::mvccpb::{Event, KeyValue};
 pub use tls;
 #[doc(hidden)]
 pub use tonic::Streaming;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

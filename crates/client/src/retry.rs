@@ -37,6 +37,7 @@ impl Client {
                 result => return result,
             };
 
+            tracing::debug!(method = R::PATH, %error, "repeating a request");
             if error.code() == Some(crate::Code::DeadlineExceeded) {
                 timeouts.advance();
             }

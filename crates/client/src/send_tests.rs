@@ -63,6 +63,7 @@ const _: fn(&Client, Session, &mut Mutex<'_>, &mut Election<'_>) = |client, sess
     assert_send(election.proclaim("v".into()));
     assert_send(election.resign());
     assert_send(election.observe(drop));
+    assert_send((client.election_leader("e"), client.observe_election("e", drop)));
 };
 
 const _: fn(&Client, &str, Txn, &mut ListWatch) = |client, key, txn, list| {

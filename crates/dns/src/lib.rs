@@ -117,7 +117,9 @@ impl Resolver {
     /// Creates a resolver from `/etc/resolv.conf`. If the file lists no name server, the resolver uses localhost.
     pub fn of_system() -> Self {
         let text = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        Self { settings: Settings::parse(&text, &env::platform::host_name()) }
+        // The host name only supplies a default search domain, which other systems than Linux do without.
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        Self { settings: Settings::parse(&text, host.trim()) }
     }
 
     /// Like [`srv`], but uses this resolver's servers.

@@ -18,6 +18,7 @@ use crate::crypto;
 use crate::negotiation;
 use crate::pair::KeyPair;
 use crate::settings::{Report, Settings, SetupError, Versions};
+use crate::source::{CaSource, IdentitySource};
 use crate::text;
 use crate::trust::{CaSet, Trust};
 use crate::verify::{VerifyError, verify_server};
@@ -90,10 +91,41 @@ impl Connector {
         identity: Option<(&[u8], &[u8])>,
         protocols: &[&str],
     ) -> Result<Self, SetupError> {
+        let ca = ca.map(|text| CaSource::Pem(text.to_vec()));
+        let identity = identity
+            .map(|(chain, key)| IdentitySource::Pem { certificate: chain.to_vec(), key: key.to_vec() });
+
+        Self::from_sources(ca, identity, protocols, Arc::new(|_| {}))
+    }
+
+    /// Like [`Connector::from_pem`], but each part can also be a file. `report` learns of failed reloads.
+    ///
+    /// # Errors
+    /// Fails if `ca` or `identity` cannot be used.
+    #[doc(hidden)]
+    pub fn from_sources(
+        ca: Option<CaSource>,
+        identity: Option<IdentitySource>,
+        protocols: &[&str],
+        report: Report,
+    ) -> Result<Self, SetupError> {
         let settings = Settings::default();
         let provider = negotiation::provider(&settings.suites);
-        let pair = identity.map(|(chain, key)| KeyPair::of_pem(chain, key, &provider)).transpose()?;
-        let trust = ca.map(Trust::of_pem).transpose()?.unwrap_or_else(Trust::of_system);
+
+        let pair = match identity {
+            None => None,
+            Some(IdentitySource::Pem { certificate, key }) => {
+                Some(KeyPair::of_pem(&certificate, &key, &provider)?)
+            }
+            Some(IdentitySource::Files { certificate, key }) => {
+                Some(KeyPair::open(&certificate, &key, &provider, "client", &report)?)
+            }
+        };
+        let trust = match ca {
+            None => Trust::of_system(),
+            Some(CaSource::Pem(text)) => Trust::of_pem(&text)?,
+            Some(CaSource::File(path)) => Trust::of_file(&path, &report)?,
+        };
 
         Self::assemble(&settings, protocols, provider, pair, Some(trust))
     }

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 
 use keyfile::Text;
 
 use crate::certificate::Certificate;
-use crate::text;
+use crate::{platform, text};
 
 /// The reason why a file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,41 +36,13 @@ pub(crate) fn read(path: &str) -> Result<Vec<u8>, FileError> {
 /// Explains why a file could not be read.
 pub fn unreadable(path: &str, error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::PermissionDenied => denied(path),
+        io::ErrorKind::PermissionDenied => platform::explain_denial(path),
         _ => text::reason(error),
     }
 }
 
 pub(crate) fn content<T>(text: impl Into<String>) -> Result<T, FileError> {
     Err(FileError::Content(text.into()))
-}
-
-/// Explains a permission error by naming the file's owner and mode, and the user that this process runs as.
-fn denied(path: &str) -> String {
-    let process_user = user(rustix::process::geteuid().as_raw());
-    match fs::metadata(path) {
-        Ok(meta) => format!(
-            "permission denied: the file belongs to {} with mode {:04o}, and this process runs as {process_user}",
-            user(meta.uid()),
-            meta.mode() & 0o7777
-        ),
-        Err(_) => {
-            format!(
-                "permission denied: this process runs as {process_user}, which cannot access a parent directory"
-            )
-        }
-    }
-}
-
-/// Formats a user as `name (id)`, or as `user id` if `/etc/passwd` has no entry for it.
-fn user(id: u32) -> String {
-    let list = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let named = |line: &str| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(id)).then(|| format!("{name} ({id})"))
-    };
-    list.lines().find_map(named).unwrap_or_else(|| format!("user {id}"))
 }
 
 /// Returns the common name of the first certificate in a file, or an empty string if it has none.
@@ -94,27 +65,5 @@ pub(crate) fn certificate_of_file(path: &str) -> Result<Certificate, FileError> 
     match Certificate::of_block(block) {
         Ok(certificate) => Ok(certificate),
         Err(error) => content(format!("{path}: {}", error.reason())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn permission_errors_name_the_user() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("node.key");
-        fs::write(&file, "").unwrap();
-        let process_user = user(rustix::process::geteuid().as_raw());
-        let refused = io::Error::from(io::ErrorKind::PermissionDenied);
-        let text = unreadable(&file.to_string_lossy(), &refused);
-        assert!(
-            text.starts_with(&format!("permission denied: the file belongs to {process_user} with mode 0")),
-            "{text}"
-        );
-        let text = unreadable("/nowhere/at/all", &refused);
-        assert!(text.contains("cannot access a parent directory"), "{text}");
-        assert_eq!((user(0), user(4_000_000_000)), ("root (0)".to_owned(), "user 4000000000".to_owned()));
     }
 }

@@ -7,7 +7,6 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +20,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::info::CertificateInfo;
-use crate::text;
+use crate::{platform, text};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -67,7 +66,7 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: u64) -> Result<Generated, 
         let path = path.to_owned();
         move |source: io::Error| GenerateError::File { path, source }
     };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(dir))?;
+    platform::create_private_dir(dir).map_err(failed(dir))?;
     let dir = fs::canonicalize(dir).map_err(failed(dir))?;
     let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
     let exists = cert.exists() && key.exists();
@@ -109,7 +108,7 @@ fn is_usable(key: &Path) -> bool {
 }
 
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
+    let mut file = platform::create_file(path, mode)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }

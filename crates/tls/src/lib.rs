@@ -46,11 +46,14 @@ mod names;
 mod negotiation;
 mod notices;
 mod pair;
+mod platform;
 mod policy;
 mod released_names;
 mod reload;
 mod revocation;
 mod settings;
+#[doc(hidden)]
+pub mod source;
 mod strict;
 mod suites;
 mod system_roots;

@@ -4,10 +4,10 @@
 //! after a failure every use tries again.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::files::FileError;
+use crate::platform::FileVersion;
 
 pub(crate) struct Reloading<T> {
     paths: Vec<String>,
@@ -77,23 +77,13 @@ impl<T> Reloading<T> {
     }
 }
 
-/// File metadata that changes whenever the file is modified or replaced.
+/// The version of a file, or `None` if it is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Stamp(Option<[i64; 7]>);
+struct Stamp(Option<FileVersion>);
 
 impl Stamp {
     fn of(path: &str) -> Self {
-        Self(fs::metadata(path).ok().map(|meta| {
-            [
-                meta.dev() as i64,
-                meta.ino() as i64,
-                meta.size() as i64,
-                meta.mtime(),
-                meta.mtime_nsec(),
-                meta.ctime(),
-                meta.ctime_nsec(),
-            ]
-        }))
+        Self(fs::metadata(path).ok().as_ref().map(FileVersion::of))
     }
 }
 

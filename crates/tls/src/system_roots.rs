@@ -9,17 +9,8 @@ use std::path::{Path, PathBuf};
 use keyfile::Text;
 
 use crate::certificate::Certificate;
+use crate::platform::{SYSTEM_DIRS, SYSTEM_FILES};
 use crate::trust::is_distrusted;
-
-const SYSTEM_FILES: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-const SYSTEM_DIRS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
 /// `SSL_CERT_FILE` replaces only the bundles, and `SSL_CERT_DIR` only the directories.
 pub(crate) fn load() -> Vec<Certificate> {

@@ -26,9 +26,9 @@ pub(super) struct Contender {
 
 impl Contender {
     pub fn new(session: &Session, name: &[u8]) -> Self {
-        let prefix = [name, b"/"].concat();
+        let prefix = queue_prefix(name);
         let key = [&prefix[..], format!("{:x}", session.lease()).as_bytes()].concat();
-        Self { session: session.state.clone(), prefix: prefix.into(), key: key.into() }
+        Self { session: session.state.clone(), prefix, key: key.into() }
     }
 
     pub fn client(&self) -> &Client {
@@ -41,12 +41,6 @@ impl Contender {
 
     pub fn put_request(&self, value: Bytes) -> pb::PutRequest {
         PutOptions::new().with_lease(self.session.lease).into_request(self.key.clone(), value)
-    }
-
-    /// Returns a request for the key that holds the lock.
-    pub fn holder_request(&self) -> pb::RangeRequest {
-        let options = GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend);
-        options.with_limit(1).into_request(self.prefix.clone())
     }
 
     pub async fn proclaim(&self, create_revision: i64, proposal: Bytes) -> Result<(), Error> {
@@ -115,6 +109,17 @@ impl Contender {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the prefix of the keys of all contenders for the lock or election `name`.
+pub(super) fn queue_prefix(name: &[u8]) -> Bytes {
+    [name, b"/"].concat().into()
+}
+
+/// Returns a request for the key that holds the lock.
+pub(super) fn holder_request(prefix: &Bytes) -> pb::RangeRequest {
+    let options = GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend);
+    options.with_limit(1).into_request(prefix.clone())
 }
 
 impl fmt::Debug for Contender {

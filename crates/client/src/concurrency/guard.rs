@@ -104,6 +104,7 @@ impl LockGuard {
     /// the release continues in the background.
     pub async fn unlock(self) -> Result<(), Error> {
         let contender = self.contender().clone();
+        drop(self.monitor);
         drop(self.won);
         contender.confirm_cleanup().await
     }
@@ -119,8 +120,18 @@ impl LockGuard {
 
         self.contender().client().runtime().spawn(async move {
             tokio::select! {
-                _ = contender.wait_change(Some(create_revision)) => {}
+                // A release deletes the key too, and is no loss.
+                biased;
                 () = sender.closed() => {}
+                change = contender.wait_change(Some(create_revision)) => {
+                    let lease = contender.session.lease;
+                    match change {
+                        Ok(_) => tracing::warn!(lease, "a lock or a leadership is lost, because its key was deleted"),
+                        Err(error) => {
+                            tracing::warn!(lease, %error, "a lock or a leadership is lost, because its key cannot be read");
+                        }
+                    }
+                }
             }
         });
         receiver

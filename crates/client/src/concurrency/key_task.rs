@@ -17,7 +17,7 @@ use proto::etcdserverpb as pb;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
-use super::contender::Contender;
+use super::contender::{Contender, holder_request};
 use crate::{Error, ErrorKind, KeyValue, Op, OpResponse, Rpc as _, Txn};
 
 /// The pause before each search for a stray key. It limits the retries if the server refuses them.
@@ -169,9 +169,9 @@ impl Task {
         let txn = Txn::new()
             .when(contender.is_created_at(0))
             .and_then(contender.put_request(value.clone()))
-            .and_then(contender.holder_request())
+            .and_then(holder_request(&contender.prefix))
             .or_else(Op::get(&contender.key))
-            .or_else(contender.holder_request());
+            .or_else(holder_request(&contender.prefix));
 
         let should_retry = |error: &Error| {
             self.may_be_stray |= !error.is_server("no leader") && error.kind() != ErrorKind::TooManyRequests;
