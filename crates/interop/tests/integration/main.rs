@@ -7,6 +7,7 @@ mod backup;
 mod bootstrap;
 mod call_endings;
 mod client_faults;
+mod client_library;
 mod clients;
 mod console;
 mod corruption;

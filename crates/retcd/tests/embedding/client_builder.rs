@@ -111,51 +111,6 @@ async fn tls_is_configured_from_memory() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_running_client_follows_certificates_that_are_renewed_on_disk() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    let member_under = async |ca: &Ca, name: &str| {
-        let (cert_file, key_file) =
-            ca.issue(&Leaf::new(name, &["127.0.0.1"]))?.write(directory.path(), name)?;
-        let member = single_member(&directory.path().join(name))
-            .client_url(Url::from_parts("https", "127.0.0.1:0"))
-            .flag("cert-file", cert_file)
-            .flag("key-file", key_file)
-            .flag("trusted-ca-file", ca.write(directory.path(), &format!("{name}-ca"))?);
-        anyhow::Ok(member.start().await?)
-    };
-    let install_client_files = |ca: &Ca| {
-        let pair = ca.issue(&Leaf::new("app", &[]))?.write(directory.path(), "app")?;
-        anyhow::Ok((ca.write(directory.path(), "app-ca")?, pair))
-    };
-
-    let old_ca = Ca::new("old")?;
-    let old_member = member_under(&old_ca, "old").await?;
-    let (ca_file, (cert_file, key_file)) = install_client_files(&old_ca)?;
-    let builder =
-        Client::builder(old_member.client_options().endpoints).dial_timeout(LONG).call_timeout(LONG);
-    let from_files = builder.ca_file(ca_file).identity_files(cert_file, &key_file);
-    let client = from_files.clone().connect().await?;
-    from_files.clone().ca_pem(old_ca.pem()).connect().await?;
-
-    // This member and the first certificate do not trust each other.
-    let new_ca = Ca::new("new")?;
-    let new_member = member_under(&new_ca, "new").await?;
-    install_client_files(&new_ca)?;
-    client.set_endpoints(&new_member.client_options().endpoints);
-    client.kv().put("k", "v").await?;
-
-    // A renewal that is half done leaves the previous certificates in use.
-    std::fs::remove_file(&key_file)?;
-    client.set_endpoints(&old_member.client_options().endpoints);
-    client.set_endpoints(&new_member.client_options().endpoints);
-    assert_eq!(client.kv().get("k").await?.count, 1);
-
-    let error = from_files.connect().await.unwrap_err();
-    assert!(error.kind() == ErrorKind::InvalidArgument && error.to_string().contains(&key_file), "{error}");
-    Ok(())
-}
-
-#[tokio::test]
 async fn a_timeout_names_the_connection_error() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let short = Duration::from_millis(50);

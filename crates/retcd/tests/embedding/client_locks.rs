@@ -85,31 +85,6 @@ async fn cleanup_never_releases_a_lock_that_is_held() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_leader_is_found_and_followed_without_a_session() -> Result<()> {
-    let cluster = TestCluster::start(1).await?;
-    let client = cluster.client().await?;
-    assert_eq!(client.election_leader("job").await?, None);
-
-    let (sender, mut proposals) = tokio::sync::mpsc::unbounded_channel();
-    let observer = client.clone();
-    tokio::spawn(async move { observer.observe_election("job", |kv| drop(sender.send(kv.value))).await });
-
-    let session = Session::new(&client, TTL_SECONDS).await?;
-    let _other_election = session.campaign("jobs", "other").await?;
-    let mut election = session.election(String::from("job"));
-    election.campaign("first".into()).await?;
-    assert_eq!(proposals.recv().await.unwrap(), "first");
-
-    election.proclaim("second".into()).await?;
-    assert_eq!(proposals.recv().await.unwrap(), "second");
-    assert_eq!(client.election_leader(b"job").await?.unwrap().value, "second");
-
-    election.resign().await?;
-    assert_eq!(client.election_leader("job").await?, None);
-    Ok(())
-}
-
-#[tokio::test]
 async fn guards_of_one_session_exclude_and_fence_each_other() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let client = cluster.client().await?;
