@@ -285,11 +285,8 @@ impl Actor {
             let requests = request_sender.requests.clone();
             request_sender.progress = Some(ProgressRequests::start(&self.client, header.member_id, requests));
         }
-        if let Some(progress) = &request_sender.progress
-            && sub.next_revision > header.revision
-        {
-            progress.note_future_watch();
-        }
+        request_sender.highest_start = request_sender.highest_start.max(sub.next_revision);
+        request_sender.note_revision(header.revision);
         sub.created(response);
     }
 
@@ -297,6 +294,7 @@ impl Actor {
         if let Some(progress) = &request_sender.progress {
             progress.note_response();
         }
+        request_sender.note_revision(response.header.unwrap_or_default().revision);
         self.silence_limits.note_caught_up();
 
         for sub in self.subs.by_key.values_mut().filter(|sub| sub.id.is_some()) {

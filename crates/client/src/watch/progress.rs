@@ -45,12 +45,11 @@ impl ProgressRequests {
     }
 
     pub fn note_response(&self) {
-        self.state.has_future_watch.store(false, Ordering::Relaxed);
         self.state.answered.notify_one();
     }
 
-    pub fn note_future_watch(&self) {
-        self.state.has_future_watch.store(true, Ordering::Relaxed);
+    pub fn set_future_watch(&self, exists: bool) {
+        self.state.has_future_watch.store(exists, Ordering::Relaxed);
     }
 }
 

@@ -29,11 +29,13 @@ pub(super) struct RequestSender {
     /// The requests that wait for that response.
     unsent: VecDeque<Request>,
     pub progress: Option<ProgressRequests>,
+    /// The highest start revision of the watches that the server has created on this stream.
+    pub highest_start: i64,
 }
 
 impl RequestSender {
     pub fn new(requests: UnboundedSender<pb::WatchRequest>) -> Self {
-        Self { requests, unanswered: None, unsent: VecDeque::new(), progress: None }
+        Self { requests, unanswered: None, unsent: VecDeque::new(), progress: None, highest_start: 0 }
     }
 
     pub fn enqueue(&mut self, request: Request, subs: &Subs) {
@@ -52,6 +54,13 @@ impl RequestSender {
     pub fn note_created(&mut self, subs: &Subs) {
         self.unanswered = None;
         self.send_unsent(subs);
+    }
+
+    /// Records the member's revision. The member ignores progress requests while a watch starts after it.
+    pub fn note_revision(&self, revision: i64) {
+        if let Some(progress) = &self.progress {
+            progress.set_future_watch(self.highest_start > revision);
+        }
     }
 
     /// Returns which limit applies to the stream's silence.

@@ -76,6 +76,52 @@ async fn a_quiet_watch_resumes_at_the_progress_of_a_member_that_reports_it_relia
     }
 }
 
+/// The member ignores progress requests while a watch starts after its revision. The client then asked ever more rarely, and
+/// a quiet watch failed after a compaction.
+#[tokio::test(start_paused = true)]
+async fn progress_is_requested_often_beside_a_watch_that_starts_in_the_future() {
+    // Only silence without such a watch, as behind a gRPC proxy, slows the requests down.
+    for (order, expected) in
+        [("list quiet", 59..=60), ("quiet list", 59..=60), ("future quiet", 59..=60), ("quiet", 5..=6)]
+    {
+        let requests = Arc::new(AtomicU64::new(0));
+        let counter = requests.clone();
+        let client = fake::client(1, move |call| match call.method {
+            "Status" => say(&pb::StatusResponse { version: "3.7.0".into(), ..Default::default() }),
+            "Range" => say(&pb::RangeResponse { header: created().header, ..Default::default() }),
+            "Watch" => match call.request::<pb::WatchRequest>().request_union.unwrap() {
+                RequestUnion::CreateRequest(request) => {
+                    say(&pb::WatchResponse { canceled: request == heartbeat(), ..created() })
+                }
+                RequestUnion::ProgressRequest(_) => {
+                    counter.fetch_add(1, Ordering::Relaxed);
+                    Reply::Silence
+                }
+                RequestUnion::CancelRequest(_) => Reply::Silence,
+            },
+            _ => say(&()),
+        })
+        .await;
+
+        // With a password, even a list would start the requests.
+        let client = client.with_token("token");
+        let mut lists = Vec::new();
+        let mut watches = Vec::new();
+        for kind in order.split(' ') {
+            let options = WatchOptions::new().with_start_revision(if kind == "future" { 90 } else { 0 });
+            if kind == "list" {
+                lists.push(client.kv().list_and_watch(kind).await.unwrap());
+            } else {
+                watches.push(client.kv().watch(kind, options).await.unwrap());
+            }
+        }
+
+        tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+        let count = requests.load(Ordering::Relaxed);
+        assert!(expected.contains(&count), "{order}: {count} requests");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_watch_moves_the_shared_stream_away_from_a_member_that_hangs() {
     // The member hangs at the login, at the first watch, or at the second.
