@@ -56,7 +56,7 @@ pub struct Incident {
     pub(crate) terminating: Vec<Bytes>,
     /// How many of the missing keys were meant to last, unlike Pods, Jobs and what they own.
     pub missing_lasting: usize,
-    /// Whether each key exists again with its old value or UID.
+    /// Whether each key exists again with its old value or UID, and hides no earlier deletion.
     pub(crate) is_undone: bool,
     pub is_in_gap: bool,
     is_repeated: bool,
@@ -293,7 +293,7 @@ impl Deletions {
             missing_lasting: members.iter().filter(|one| is_missing(&one.key) && is_lasting(one)).count(),
             under_way: terminating.len(),
             terminating,
-            is_undone: members.iter().all(|member| is_back(member)),
+            is_undone: members.iter().all(|member| is_back(member) && !member.is_repeated),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
             is_repeated: members.iter().any(|member| member.is_repeated),
             is_verified: journal.doubt_about(revisions).is_none(),

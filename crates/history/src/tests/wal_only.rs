@@ -129,6 +129,27 @@ fn an_older_deletion_in_a_snapshot_does_not_hide_the_newer_value() {
     }
 }
 
+#[test]
+fn an_original_that_only_a_snapshot_has_is_listed_beside_its_deleted_copy() {
+    let object =
+        |uid: &str| json!({ "apiVersion": "v1", "kind": "Thing", "metadata": { "uid": uid } }).to_string();
+    for (key, last_uid, incidents) in [
+        ("/registry/secrets/shop/db", "original", 1),
+        ("/registry/secrets/shop/db", "copy", 2),
+        ("/registry/configmaps/shop/db", "copy", 2),
+    ] {
+        let mut member = purged_member();
+        member.write(key, Some(&object("original")), None);
+        let nightly = member.snapshot();
+        member.write(key, None, None);
+        member.purge();
+        member.write(key, Some(&object(last_uid)), None);
+        member.write(key, None, None);
+
+        assert_eq!(member.search_wal_beside(vec![&nightly]).incidents.len(), incidents, "{key} {last_uid}");
+    }
+}
+
 /// Each word creates an object under `/registry/`, or deletes it if it begins with `-`. `KEY<NAME` has an owner.
 fn group_objects(words: &str) -> String {
     let mut member = purged_member();

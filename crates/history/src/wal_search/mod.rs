@@ -121,8 +121,10 @@ impl Findings {
             {
                 // A doubted value needs --allow-unverified, which only an undo of its revisions checks.
                 let is_trusted = self.journal.doubt_about(unknown).is_none();
-                // Before several deletions, the snapshot has the value of another one.
-                let is_same = |other: &Deletion| earlier.is_empty() || !other.is_in_gap;
+                // Before several deletions, or with another UID, the snapshot has the value of another one.
+                let is_copy =
+                    |other: &Deletion| other.uid().zip(last.uid()).is_some_and(|(old, new)| old != new);
+                let is_same = |other: &Deletion| !other.is_in_gap || (earlier.is_empty() && !is_copy(other));
                 let undated = known.pop_if(|other| {
                     is_trusted && is_same(other) && !other.is_dated() && unknown.contains(other.began)
                 });
@@ -131,6 +133,9 @@ impl Findings {
                 deletion.undone =
                     now.filter(|now| Some(now.identity) == deletion.identity).map(|now| now.create_revision);
                 known.push(deletion);
+            } else if last.has_value() {
+                // The journal's deletion may be a later one, for example after the end of a saved WAL.
+                earlier.push(last);
             }
 
             let is_repeated = earlier.iter().any(|hidden| {

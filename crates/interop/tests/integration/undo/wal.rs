@@ -172,6 +172,25 @@ fn a_copy_that_was_deleted_too_does_not_pass_for_the_original() -> anyhow::Resul
 }
 
 #[test]
+fn a_copy_that_has_expired_or_returned_does_not_hide_the_original() -> anyhow::Result<()> {
+    for (before_search, after_search, warning) in [
+        ("put a/1 copy --lease=ID; lease revoke ID", "get b", "a/1 was deleted more than once"),
+        ("put a/1 copy; del a/1; put a/1 copy", "get b", "a/1 was deleted more than once"),
+        ("get b", "put a/1 copy; del a/1; put a/1 copy", "deleted before too"),
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        run_all(&member, "put a/1 original; del a/1")?;
+        run_all(&member, &before_search.replace("ID", &grant(&member)?))?;
+        compact(&member)?;
+        let found = search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?;
+
+        run_all(&member, after_search)?;
+        assert_has(&expect(&member, 2, &commands(&found)[0])?, warning);
+    }
+    Ok(())
+}
+
+#[test]
 fn a_put_that_keeps_the_value_or_the_lease_is_restored_as_it_was_stored() -> anyhow::Result<()> {
     for puts in [
         "put a/1 last; put a/1 --ignore-value --lease=ID",
