@@ -165,6 +165,9 @@ fn rewrite_member(
         files.push((path.clone(), ca.renew(&path, &cluster.hosts(member), period)?.into()));
     }
     files.push((file, new.into()));
+
+    // The folder may have been elsewhere during a revocation.
+    files.push((folder.join(LIST_FILE), clients.revocation_list(&revocation::revoked(dir)?)?));
     folders::replace(&files)?;
 
     let (name, urls) = (shell_word(&member.name), shell_word(member.peer_urls()));

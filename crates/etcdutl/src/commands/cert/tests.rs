@@ -291,6 +291,23 @@ fn a_revocation_covers_earlier_certificates_and_survives_later_commands() {
 }
 
 #[test]
+fn a_rewritten_folder_gets_the_revocations_that_it_has_missed() {
+    let dir = created(&[]);
+    let dir = dir.path();
+    let elsewhere = tempfile::tempdir().unwrap();
+    fs::rename(dir.join("m2"), elsewhere.path().join("m2")).unwrap();
+    cert("revoke", dir, &[ADMIN]).unwrap();
+    fs::rename(elsewhere.path().join("m2"), dir.join("m2")).unwrap();
+    fs::remove_file(dir.join("m1").join(LIST_FILE)).unwrap();
+
+    for member in ["m1", "m2"] {
+        cert("add-member", dir, &[member, CLUSTER]).unwrap();
+
+        assert_eq!(listed(dir, member).len(), 1, "{member}");
+    }
+}
+
+#[test]
 fn a_revocation_says_what_a_folder_without_a_list_needs() {
     let dir = created(&["--install-dir=/etc/etcd"]);
     let setting = members::revocation_setting(Path::new("/etc/etcd"));
