@@ -78,7 +78,9 @@ pub fn run_reset_root(invocation: &Invocation) -> Result<(), Failure> {
         Reset::Final => "Start the member and log in with the new password.",
         Reset::ToReplicate => {
             "Only this member knows the new password. Start it, then connect to this member only and set the password for the cluster:\n  \
-             etcdctl --endpoints THIS_MEMBER --user root user passwd root"
+             etcdctl --endpoints THIS_MEMBER --user root user passwd root\n\
+             Check that another member accepts it. If root was created with --no-password, none will: \
+             add another user with the role root through this member instead."
         }
         Reset::OnlyThisMember => {
             "root was created with --no-password, so the other members will never accept a password for it, even after `user passwd`. \
