@@ -320,7 +320,7 @@ impl Member for FakeMember {
 /// A fake member with a running listener.
 pub struct Fixture {
     pub member: Arc<FakeMember>,
-    pub workers: Arc<Workers>,
+    _workers: Arc<Workers>,
     pub serving: Serving,
 }
 
@@ -340,7 +340,7 @@ pub fn start_with(config: Config, adapt: impl FnOnce(&mut HttpSide)) -> Fixture 
     let workers = Arc::new(Workers::start(2, "api").unwrap());
     let listener = Listener::tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     let serving = grpc::serve(&workers, listener, Options::default(), service).unwrap();
-    Fixture { member, workers, serving }
+    Fixture { member, _workers: workers, serving }
 }
 
 impl Fixture {
