@@ -1,14 +1,16 @@
-//! A program that uses one client for a lock, an election, a lease, a watch and a list, and checks what it sees.
+//! A program that uses one client for writes, a lock, an election, a lease, a watch and a list, and checks what it sees.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::concurrency::{Election, LockGuard, Session};
-use client::{Client, Error, KeyValue, Op, Txn, WatchOptions};
+use client::{Client, Error, ErrorKind, KeyValue, Op, Txn, WatchOptions};
 use env::{Random as _, SeededRandom};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+
+use super::ledger::{Ledger, Outcome};
 
 pub const LOCKS: &str = "/locks/";
 pub const DATA: &str = "/data/";
@@ -18,8 +20,10 @@ const SHARED_LOCK: &str = "/locks/shared";
 const CONTENDER_TTL_SECONDS: i64 = 9;
 const LASTING_TTL_SECONDS: i64 = 60;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+/// It leaves the client time to repeat a write, if it wrongly does so.
+const PLAIN_WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between two attempts, which limits the load.
-const PACE: Duration = Duration::from_millis(150);
+pub const PACE: Duration = Duration::from_millis(150);
 
 #[derive(Default)]
 pub struct State {
@@ -29,34 +33,64 @@ pub struct State {
     pub lost_sessions: usize,
     pub watched_revision: i64,
     pub list: Vec<KeyValue>,
+    pub ledger: Ledger,
 }
 
 #[derive(Clone)]
 pub struct Application {
     pub route: &'static str,
-    client: Client,
+    pub client: Client,
     state: Arc<Mutex<State>>,
 }
 
 impl Application {
-    pub const WRITING_TASKS: usize = 3;
+    pub const WRITING_TASKS: usize = 4;
 
-    /// The tasks exit only if a check fails.
+    /// Starts the list, which follows even a restore. All tasks exit only if a check fails.
     pub fn start(route: &'static str, client: Client, seed: u64, tasks: &mut JoinSet<Result<()>>) -> Self {
         let application = Self { route, client, state: Arc::default() };
+        tasks.spawn(application.clone().follow_list(SeededRandom::new(seed)));
+        application
+    }
+
+    /// Starts the tasks whose checks hold within one history, in which `log` is the current entry of [`LOG`].
+    pub fn start_work(&self, log: KeyValue, seed: u64, tasks: &mut JoinSet<Result<()>>) {
+        self.state().is_stopping = false;
+        self.state().idle_tasks = 0;
         let mut seeds = SeededRandom::new(seed);
         let mut random = || SeededRandom::new(seeds.next_u64());
 
-        tasks.spawn(application.clone().compete(random()));
-        tasks.spawn(application.clone().compete(random()));
-        tasks.spawn(application.clone().abandon_locks(random()));
-        tasks.spawn(application.clone().check_log(random()));
-        tasks.spawn(application.clone().follow_list(random()));
-        application
+        tasks.spawn(self.clone().write_once(random()));
+        tasks.spawn(self.clone().compete(random()));
+        tasks.spawn(self.clone().compete(random()));
+        tasks.spawn(self.clone().abandon_locks(random()));
+        tasks.spawn(self.clone().check_log(log, random()));
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
+    }
+
+    async fn write_once(self, mut random: SeededRandom) -> Result<()> {
+        while !self.state().is_stopping {
+            let key = self.state().ledger.next_key(self.route);
+            let client = self.client.with_timeout(PLAIN_WRITE_TIMEOUT);
+            let result = match random.below(2) {
+                0 => client.kv().put(&key, "").await.map(drop),
+                _ => client.kv().txn(Txn::new().and_then(Op::put(&key, ""))).await.map(drop),
+            };
+
+            let outcome = match result {
+                Ok(()) => Outcome::Acknowledged,
+                Err(error) if error.kind() == ErrorKind::Timeout => Outcome::TimedOut,
+                Err(_) => Outcome::Failed,
+            };
+            self.state().ledger.record(key, outcome);
+            sleep(PACE).await;
+        }
+
+        self.state().idle_tasks += 1;
+        std::future::pending().await
     }
 
     async fn compete(self, mut random: SeededRandom) -> Result<()> {
@@ -125,10 +159,10 @@ impl Application {
         bail!("{}: the lease was lost", self.route)
     }
 
-    async fn check_log(self, mut random: SeededRandom) -> Result<()> {
+    async fn check_log(self, mut last: KeyValue, mut random: SeededRandom) -> Result<()> {
         let route = self.route;
-        let mut watch = self.client.kv().watch(LOG, WatchOptions::new().with_start_revision(1)).await?;
-        let mut last = KeyValue::default();
+        let options = WatchOptions::new().with_start_revision(last.mod_revision + 1);
+        let mut watch = self.client.kv().watch(LOG, options).await?;
 
         loop {
             let Some(response) = maybe_drop(&mut random, watch.message()).await else { continue };

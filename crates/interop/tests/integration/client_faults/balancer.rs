@@ -16,16 +16,26 @@ pub struct Balancer {
 }
 
 impl Balancer {
+    /// Balances each request.
     pub fn haproxy(members: &[String]) -> Result<Self> {
+        Self::haproxy_in_mode("http", "proto h2", members)
+    }
+
+    /// Balances whole connections, as a Kubernetes Service does.
+    pub fn haproxy_tcp(members: &[String]) -> Result<Self> {
+        Self::haproxy_in_mode("tcp", "", members)
+    }
+
+    fn haproxy_in_mode(mode: &str, protocol: &str, members: &[String]) -> Result<Self> {
         let servers: Vec<_> =
-            members.iter().map(|member| format!("server {member} {member} proto h2")).collect();
+            members.iter().map(|member| format!("server {member} {member} {protocol}")).collect();
         Self::start("haproxy", &["-db", "-f"], |authority| {
             format!(
                 "global
                    maxconn 200
                  listen etcd
-                   mode http
-                   bind {authority} proto h2
+                   mode {mode}
+                   bind {authority} {protocol}
                    balance roundrobin
                    option redispatch 1
                    timeout connect 5s
