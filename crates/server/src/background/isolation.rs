@@ -5,6 +5,7 @@
 //! On its peer connections, a member cannot tell its own cut from the silent loss of all other members. So it asks for
 //! `/health` at their client URLs, which is how clients and load balancers see them.
 
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,8 @@ use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use peer::Contact;
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::log;
@@ -99,7 +102,10 @@ async fn is_another_healthy(node: &Node, connector: Option<&tls::Connector>) -> 
         let cluster = node.shared().cluster();
         let others = cluster.voters().filter(|voter| voter.id != node.id());
         let urls = others.flat_map(|voter| &voter.attributes.client_urls);
-        urls.map(|url| check_health(Endpoint::parse(url), connector)).collect()
+
+        // A URL that this member advertises too, such as one on `localhost`, does not lead to the other member.
+        let distinct = urls.filter(|url| !node.attributes().client_urls.contains(url));
+        distinct.map(|url| check_health(Endpoint::parse(url), connector)).collect()
     };
 
     let any_healthy = checks.any(async |is_healthy| is_healthy == Some(true));
@@ -109,7 +115,7 @@ async fn is_another_healthy(node: &Node, connector: Option<&tls::Connector>) -> 
 /// Returns whether a member says that it is healthy, or `None` if it does not answer.
 async fn check_health(endpoint: Endpoint, connector: Option<&tls::Connector>) -> Option<bool> {
     let Address::Tcp(address) = &endpoint.address else { return None };
-    let socket = client::dial(address).await.ok()?;
+    let socket = connect(address.clone()).await?;
 
     let response = if endpoint.encryption == Encryption::Always {
         let stream = connector?.connect(socket, &endpoint.server_name).await.ok()?;
@@ -119,6 +125,20 @@ async fn check_health(endpoint: Endpoint, connector: Option<&tls::Connector>) ->
     };
     let report: serde_json::Value = serde_json::from_slice(response.ok()?.body()).ok()?;
     Some(report["health"] == "true")
+}
+
+/// Connects to `host:port`.
+///
+/// The lookup has a thread of its own. It cannot be canceled, and the name server may be lost with the other members. On the
+/// worker's few blocking threads, it would then hold up large reads.
+async fn connect(address: String) -> Option<TcpStream> {
+    let (sender, receiver) = oneshot::channel();
+    // Sending fails if the check has timed out.
+    let look_up = move || drop(sender.send(address.to_socket_addrs()));
+    std::thread::Builder::new().name("lookup".to_owned()).spawn(look_up).ok()?;
+
+    let addresses = receiver.await.ok()?.ok()?;
+    dns::dial::connect_with(addresses, TcpStream::connect).await.ok()
 }
 
 fn others_may_have_quorum(node: &Node) -> bool {
@@ -163,5 +183,24 @@ mod tests {
         for (others, voters, expected) in cases {
             assert_eq!(is_cut_off(others, voters), expected, "{others:?} of {voters}");
         }
+    }
+
+    #[test]
+    fn a_lookup_does_not_use_the_blocking_threads_of_its_worker() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("localhost:{}", listener.local_addr().unwrap().port());
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+
+        runtime.unwrap().block_on(async {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let occupied = tokio::task::spawn_blocking(move || released.recv());
+
+            let socket = timeout(Duration::from_secs(30), connect(address)).await;
+            release.send(()).unwrap();
+            occupied.await.unwrap().unwrap();
+
+            assert!(matches!(socket, Ok(Some(_))));
+        });
     }
 }

@@ -96,6 +96,27 @@ fn nothing_moves_without_a_quorum() -> anyhow::Result<()> {
     let member = &cluster.members[0];
     cluster.members[1].pause()?;
     net.split(&[0], &[1, 2]);
+    ensure_nothing_moves(member)
+}
+
+/// A URL that all members advertise, like the default one, can lead to another cluster on the same host.
+#[test]
+fn another_cluster_at_a_shared_url_is_not_taken_for_a_healthy_member() -> anyhow::Result<()> {
+    let other_cluster = Cluster::start(&[&subject()], &[])?;
+    let shared_url = other_cluster.members[0].client_url();
+    let net = Net::start(1)?;
+    let cluster = Cluster::start_with(&[&subject(); 3], &[], |number, member| {
+        member.add_args(&["--advertise-client-urls", &shared_url]);
+        member.go_behind(&net, number)
+    })?;
+
+    cluster.members[1].pause()?;
+    net.split(&[0], &[1, 2]);
+    ensure_nothing_moves(&cluster.members[0])
+}
+
+/// Fails unless the member becomes isolated, and then keeps a watch and a read without a deadline.
+fn ensure_nothing_moves(member: &Member) -> anyhow::Result<()> {
     wait_for(member, REDIRECTING, 1.0)?;
 
     block_on(async {
