@@ -74,11 +74,13 @@ pub struct Isolation {
 impl Isolation {
     /// Begins or ends an isolation.
     pub fn set(&self, is_isolated: bool) {
-        self.is_isolated.store(is_isolated, Relaxed);
-        self.isolated.set(is_isolated);
+        // This comes first. The end of an isolation wakes the streams on all workers, and they move if it is still confirmed.
         if !is_isolated {
             self.confirmed.set(false);
         }
+
+        self.is_isolated.store(is_isolated, Relaxed);
+        self.isolated.set(is_isolated);
     }
 
     /// Records whether another member is healthy. This has no effect outside an isolation.
@@ -318,6 +320,10 @@ pub(super) fn stream_status<M: Member>(member: &M) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::sync::OnceLock;
+    use std::task::{Context, Wake, Waker};
+
     use super::*;
 
     /// Returns how long Go's client keeps trying a member that refuses every attempt, from the start of its isolation.
@@ -339,6 +345,32 @@ mod tests {
             assert!(lifetime(Some(deadline)) >= deadline * percent / 100, "{deadline:?}");
         }
         assert!(lifetime(None) > Duration::from_secs(340));
+    }
+
+    /// A watch that moved at this moment had no watcher while the member caught up and applied a compaction.
+    #[test]
+    fn a_stream_that_wakes_at_the_end_of_an_isolation_finds_it_unconfirmed() {
+        #[derive(Default)]
+        struct Probe {
+            isolation: Isolation,
+            was_confirmed: OnceLock<bool>,
+        }
+
+        impl Wake for Probe {
+            fn wake(self: Arc<Self>) {
+                self.was_confirmed.get_or_init(|| self.isolation.is_confirmed());
+            }
+        }
+
+        let probe = Arc::new(Probe::default());
+        probe.isolation.set(true);
+        probe.isolation.confirm(true);
+        let waker = Waker::from(Arc::clone(&probe));
+        let mut ended = pin!(probe.isolation.isolated.ended());
+        assert!(ended.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+        probe.isolation.set(false);
+        assert_eq!(probe.was_confirmed.get(), Some(&false));
     }
 
     #[test]
