@@ -148,8 +148,12 @@ pub(super) fn take_back(world: &World) -> Option<Decision> {
         return None;
     }
 
-    let mut stalled = moved.into_iter().filter(|member| member.down_for >= STALL_LIMIT);
-    let member = stalled.find(|member| !is_last_moved(world, member) && can_return(member))?;
+    // The time counts from the last move, because the outage may be older, and that move may be about to end it.
+    let down = Vec::from_iter(moved.into_iter().filter(|member| delays_change(world, member)));
+    if down.iter().any(|member| member.delay < STALL_LIMIT) {
+        return None;
+    }
+    let member = down.into_iter().find(|member| !is_last_moved(world, member) && can_return(member))?;
 
     let text = format!("{} returns to the settings with which it last served", member.name);
     Some(Decision::Do(pods::delete(member, member.created_pod()?), doing(Why::Starting, text)))
@@ -169,6 +173,10 @@ fn needs_repair(world: &World, member: &Member) -> bool {
     }
     if are_unproven(world, member) || safety::is_allowed(world, &member.name) {
         return true;
+    }
+    // Settings seldom cure damage, and the member would then hold those that they do repair.
+    if member.is_lost() && !world.has_lost_quorum() {
+        return false;
     }
 
     // If another voter is down too, the quorum may depend on the kubelet's next attempt.

@@ -206,6 +206,24 @@ fn new_settings_repair_a_cluster_whose_members_all_report_damage() {
     }
 }
 
+/// The damaged member used to move first, and then held back the settings that repair the others.
+#[test]
+fn new_settings_repair_the_members_beside_a_damaged_one() {
+    let outages =
+        [(3, &["demo-2"][..]), (3, &["demo-2", "demo-3"]), (5, &["demo-2", "demo-3", "demo-4", "demo-5"])];
+
+    for ((size, failing), delay) in outages.into_iter().flat_map(|outage| [(outage, 1), (outage, 10)]) {
+        let mut cluster = settled(size);
+        cluster.sim.empty_disk("demo-1");
+        failing.iter().for_each(|name| outgrow_settings(&mut cluster.sim, Some(name)));
+        cluster.turns(delay);
+
+        cluster.sim.edit();
+        let status = cluster.turns(100);
+        assert!(cluster.sim.is_as_wanted(), "{failing:?}: {status:?}");
+    }
+}
+
 #[test]
 fn a_member_that_does_not_answer_a_running_peer_holds_the_failing_ones() {
     let mut cluster = settled(5);
@@ -236,6 +254,29 @@ fn settings_that_break_the_links_during_an_outage_stay_on_one_member() {
         assert!(cluster.turns(60).stalled().is_some());
         assert_eq!(settings(&mut cluster), expected);
         assert!(cluster.sim.has_quorum());
+    }
+}
+
+/// The second move used to take the first back at once, because the outage counted as the first member's trial.
+#[test]
+fn allow_stop_repairs_broken_links_one_member_after_another() {
+    for (size, pause) in [(3, 5), (3, 60), (5, 5)] {
+        let mut cluster = settled(size);
+        cluster.sim.flaws.push(Flaw { settings: 0, stage: Stage::IsIsolated, member: None });
+        cluster.sim.edit();
+        cluster.turns(60);
+
+        for name in (1..=size / 2 + 1).map(|number| format!("demo-{number}")) {
+            cluster.turns(pause);
+            cluster.sim.allowed_stops.push(name.clone());
+            while cluster.sim.settings_of(&name) != Some(1) {
+                cluster.turns(1);
+            }
+            cluster.sim.start_slowly(&name, 4);
+        }
+
+        cluster.turns(10);
+        assert!(cluster.sim.has_quorum(), "{size} {pause}: {}", settings(&mut cluster));
     }
 }
 

@@ -90,6 +90,12 @@ impl Sim {
         }
     }
 
+    /// Keeps a new pod from starting for some turns.
+    pub fn start_slowly(&mut self, name: &str, turns: u64) {
+        self.backoffs.push((self.pods[name].uid, self.turns + turns));
+        self.fail(name, PodFailureKind::Image);
+    }
+
     pub(super) fn end_backoffs(&mut self) {
         for pod in self.pods.values_mut() {
             if self.backoffs.contains(&(pod.uid, self.turns)) && matches!(pod.state, PodState::Down(_)) {
