@@ -40,7 +40,7 @@ pub struct Deletion {
     pub(crate) unknown_until: Option<i64>,
     /// For a deletion that is still under way, the WAL entry with which it began.
     pub(crate) requested_at: Option<i64>,
-    /// Whether only a WAL has an earlier deletion of the key, with another value or UID. That one is not listed.
+    /// Whether only a WAL has an earlier deletion of the key, with another value, UID or use of a lease. It is not listed.
     pub is_repeated: bool,
     /// The edits that may have marked the key for its deletion.
     pub(crate) edits: Edits,
@@ -60,7 +60,8 @@ pub struct Deletion {
     /// The revision from which the same object exists again.
     pub(crate) undone: Option<i64>,
     pub(crate) identity: Option<u32>,
-    pub(crate) has_expired: bool,
+    pub(crate) has_lease: bool,
+    pub has_expired: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
     /// An index into [`Deletions::all`].
@@ -88,6 +89,7 @@ impl Deletion {
             edits: if may_be_marked(scope, &before, object.as_ref()) { edits } else { Edits::default() },
             object,
             is_lock: churn::is_lock(&before),
+            has_lease: before.lease != 0,
             value: Some(Value::InMemory(Box::new(before))),
             ..Self::default()
         }

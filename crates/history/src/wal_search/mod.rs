@@ -20,6 +20,7 @@ use bytes::Bytes;
 use replay::Replay;
 use scratch::Space;
 
+use crate::churn::is_churn;
 use crate::database::RESERVE_BYTES;
 use crate::deletion::find_deletions;
 use crate::spool::Spool;
@@ -139,8 +140,10 @@ impl Findings {
             }
 
             let is_repeated = earlier.iter().any(|hidden| {
-                let is_listed = known.iter().any(|other| other.identity == hidden.identity);
-                !is_listed && !hidden.has_expired && bounds.unknown_at(hidden.began).is_some()
+                let content = (hidden.identity, hidden.has_lease);
+                let is_listed = known.iter().any(|other| (other.identity, other.has_lease) == content);
+                let is_ordinary = hidden.has_expired || is_churn(&self.deletions.scope, hidden, hidden);
+                !is_listed && !is_ordinary && bounds.unknown_at(hidden.began).is_some()
             });
             if let Some(last) = known.last_mut() {
                 last.is_repeated = is_repeated;

@@ -175,6 +175,7 @@ fn a_copy_that_was_deleted_too_does_not_pass_for_the_original() -> anyhow::Resul
 fn a_copy_that_has_expired_or_returned_does_not_hide_the_original() -> anyhow::Result<()> {
     for (before_search, after_search, warning) in [
         ("put a/1 copy --lease=ID; lease revoke ID", "get b", "a/1 was deleted more than once"),
+        ("put a/1 original --lease=ID; lease revoke ID", "get b", "a/1 was deleted more than once"),
         ("put a/1 copy; del a/1; put a/1 copy", "get b", "a/1 was deleted more than once"),
         ("get b", "put a/1 copy; del a/1; put a/1 copy", "deleted before too"),
     ] {
@@ -187,6 +188,47 @@ fn a_copy_that_has_expired_or_returned_does_not_hide_the_original() -> anyhow::R
         run_all(&member, after_search)?;
         assert_has(&expect(&member, 2, &commands(&found)[0])?, warning);
     }
+    Ok(())
+}
+
+#[test]
+fn an_expired_copy_does_not_return_with_a_new_lease_of_the_same_id() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let grant_fixed_id = || -> anyhow::Result<()> {
+        let body = r#"{"TTL":1000,"ID":7}"#;
+        let answer = interop::http::request(&member.authority(), "POST", "/v3/lease/grant", &[], body)?;
+        assert_eq!(answer.status, 200);
+        Ok(())
+    };
+
+    grant_fixed_id()?;
+    run_all(&member, "put a/1 original; del a/1; put a/1 copy --lease=7; lease revoke 7")?;
+    grant_fixed_id()?;
+    compact(&member)?;
+
+    let undone = search(&member, 2, &format!("undo --prefix=a/ {wal} --accept-wal-values --yes"))?;
+    assert_has(&undone, "! a/1   skipped: its lease has expired");
+    assert_eq!(values(&member)?, "");
+    Ok(())
+}
+
+#[test]
+fn a_pod_that_was_replaced_before_the_accident_leaves_no_doubt() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let mut objects = Objects::on(member, "/registry/")?;
+    let owner = "statefulsets/shop/web";
+    let pod = "pods/shop/web-0";
+    objects.create(&[owner], None)?;
+    objects.create(&[pod], Some(owner))?;
+    objects.delete(&[pod])?;
+    objects.create(&[pod], Some(owner))?;
+    objects.delete(&[owner, pod])?;
+    compact(&objects.member)?;
+
+    let undo = format!("undo --kube-namespace=shop {wal}");
+    let undone = search(&objects.member, 0, &format!("{undo} --accept-wal-values --yes"))?;
+    assert_has(&undone, "Restored 2 keys");
+    assert_has(&search(&objects.member, 0, &format!("{undo} --dry-run"))?, "No matching changes");
     Ok(())
 }
 
