@@ -167,7 +167,11 @@ fn rewrite_member(
     files.push((file, new.into()));
 
     // The folder may have been elsewhere during a revocation.
-    files.push((folder.join(LIST_FILE), clients.revocation_list(&revocation::revoked(dir)?)?));
+    let revoked = revocation::revoked(dir)?;
+    files.push((folder.join(LIST_FILE), clients.revocation_list(&revoked)?));
+    if !revoked.is_empty() {
+        text.extend(revocation::warn_if_unused(&folder));
+    }
     folders::replace(&files)?;
 
     let (name, urls) = (shell_word(&member.name), shell_word(member.peer_urls()));

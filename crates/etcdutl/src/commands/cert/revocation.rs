@@ -14,7 +14,7 @@ use crate::files::refused;
 use crate::server_config;
 
 pub const LIST_FILE: &str = "ca.crl";
-pub const REISSUE: &str = "To give its user a new certificate, move the folder away, and run `etcdutl cert add-client` with the user's name.";
+pub const REISSUE: &str = "To give its user a new certificate, move the folder away, and run `etcdutl cert add-client` with the user's name, and with --no-common-name for a client of the JSON API.";
 
 pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
     let dir = directory(invocation)?;
@@ -86,7 +86,7 @@ fn member_folders(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Returns a warning unless the member's configuration file names the list beside its certificate.
-fn warn_if_unused(member: &Path) -> Option<String> {
+pub fn warn_if_unused(member: &Path) -> Option<String> {
     let file = member.join(CONFIG_FILE);
     let bytes = std::fs::read(&file).ok();
     let Some(config) = bytes.and_then(|bytes| server_config::parse(CONFIG_FILE, &bytes).ok()) else {
@@ -99,7 +99,7 @@ fn warn_if_unused(member: &Path) -> Option<String> {
     let installed = Path::new(&config.client_tls.cert_file).with_file_name("");
     (Path::new(&config.client_tls.crl_file) != installed.join(LIST_FILE)).then(|| {
         format!(
-            "Warning: {} does not name this list, so that member still accepts the certificate. Install the list first, \
+            "Warning: {} does not name {LIST_FILE}, so that member accepts revoked certificates. Install the list first, \
              then set these lines, and restart the member:\n{}",
             word(&file),
             revocation_setting(&installed)

@@ -308,7 +308,7 @@ fn a_rewritten_folder_gets_the_revocations_that_it_has_missed() {
 }
 
 #[test]
-fn a_revocation_says_what_a_folder_without_a_list_needs() {
+fn a_revocation_and_a_later_rewrite_say_what_a_folder_without_a_list_needs() {
     let dir = created(&["--install-dir=/etc/etcd"]);
     let setting = members::revocation_setting(Path::new("/etc/etcd"));
     let file = dir.path().join("m2").join(CONFIG_FILE);
@@ -317,9 +317,16 @@ fn a_revocation_says_what_a_folder_without_a_list_needs() {
         fs::remove_file(dir.path().join(folder).join(LIST_FILE)).unwrap();
     }
 
-    let text = cert("revoke", dir.path(), &[ADMIN]).unwrap();
+    let rewrite = |member: &str| cert("add-member", dir.path(), &[member, CLUSTER]).unwrap();
+    assert!(!rewrite("m2").contains("Warning"), "nothing is revoked yet");
+    fs::remove_file(dir.path().join("m2").join(LIST_FILE)).unwrap();
 
-    assert_eq!(text.matches("Warning").count(), 1, "{text}");
-    assert!(text.contains("m2/etcd.conf.yml") && text.contains(&setting), "{text}");
+    let revocation = cert("revoke", dir.path(), &[ADMIN]).unwrap();
     assert_eq!(listed(dir.path(), "m2").len(), 1);
+
+    for text in [revocation, rewrite("m2")] {
+        assert_eq!(text.matches("Warning").count(), 1, "{text}");
+        assert!(text.contains("m2/etcd.conf.yml") && text.contains(&setting), "{text}");
+    }
+    assert!(!rewrite("m1").contains("Warning"), "its file names the list");
 }
