@@ -156,7 +156,11 @@ fn launch(
     let spares = listeners.spares();
     let dialer = peer::net::Dialer::new(config.request_timeout(), Some(peer_security.clone()));
     let peer_client = peer::Client::new(dialer, crate::node::peers::peer_logger());
-    let joined = runtime.block_on(cancellation.run(auto_join::begin(config, &peer_client)))??;
+    let joined = if auto_join::is_due(config).map_err(|error| StartError::Bootstrap(error.into()))? {
+        Some(runtime.block_on(cancellation.run(auto_join::begin(config, &peer_client)))??)
+    } else {
+        None
+    };
     let config = joined.as_ref().unwrap_or(config);
     let tracer = start_tracing(config)?;
     announce(config)?;

@@ -19,8 +19,6 @@ use crate::config::Config;
 use crate::log;
 use crate::node::Node;
 use crate::old_peers::{self, Known, OldCluster};
-use crate::run::RunError;
-use crate::start::StartError;
 
 /// The timeout of one request to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,21 +78,28 @@ pub enum Error {
     Old(#[from] OldCluster),
 }
 
-/// Adds this member to the cluster, and returns the configuration to start it with. Returns `None` if `--join` is not
-/// set or the member already has a WAL.
+/// Returns whether `--join` is set, and the member has no WAL yet.
 ///
 /// # Errors
-/// The WAL directory cannot be listed, or the cluster does not answer or refuses to add the member.
-pub async fn begin(config: &Config, peers: &peer::Client) -> Result<Option<Config>, RunError> {
+/// The WAL directory cannot be listed.
+pub fn is_due(config: &Config) -> Result<bool, wal::Error> {
     if config.join.is_empty() {
-        return Ok(None);
+        return Ok(false);
     }
-    let is_restart = wal::exists(&env::real::RealDisk, &config.wal_path());
-    if is_restart.map_err(|error| StartError::Bootstrap(error.into()))? {
+
+    let is_restart = wal::exists(&env::real::RealDisk, &config.wal_path())?;
+    if is_restart {
         log::info!("--join is ignored: the member restarts in the cluster that its data directory belongs to",
             "join" => &config.join, "data-dir" => &config.data_dir);
-        return Ok(None);
     }
+    Ok(!is_restart)
+}
+
+/// Adds this member to the cluster, and returns the configuration to start it with.
+///
+/// # Errors
+/// The cluster does not answer, or refuses to add the member.
+pub async fn begin(config: &Config, peers: &peer::Client) -> Result<Config, Error> {
     check(config)?;
     let client = connect(config, peers).await?;
     let members = add_to_cluster(config, &client, peers).await?;
@@ -102,7 +107,7 @@ pub async fn begin(config: &Config, peers: &peer::Client) -> Result<Option<Confi
     joined.initial_cluster = initial_cluster(config, &members);
     joined.initial_cluster_state = "existing".to_owned();
     log::info!("joining the cluster", "initial-cluster" => &joined.initial_cluster);
-    Ok(Some(joined))
+    Ok(joined)
 }
 
 fn check(config: &Config) -> Result<(), Error> {
@@ -370,14 +375,12 @@ mod tests {
         );
     }
 
-    #[tokio::test]
-    async fn a_member_whose_wal_cannot_be_listed_is_not_added_again() {
+    #[test]
+    fn a_member_whose_wal_cannot_be_listed_is_not_added_again() {
         let wal_dir = tempfile::NamedTempFile::new().unwrap();
         let wal_dir = wal_dir.path().display().to_string();
         let config = Config { wal_dir, ..config("http://127.0.0.1:1", "localhost:12380") };
-        let dialer = peer::net::Dialer::new(REQUEST_TIMEOUT, None);
-        let peers = peer::Client::new(dialer, crate::node::peers::peer_logger());
 
-        assert!(matches!(begin(&config, &peers).await, Err(RunError::Start(StartError::Bootstrap(_)))));
+        assert!(is_due(&config).is_err());
     }
 }
