@@ -122,9 +122,11 @@ impl Findings {
             {
                 // A doubted value needs --allow-unverified, which only an undo of its revisions checks.
                 let is_trusted = self.journal.doubt_about(unknown).is_none();
-                // Before several deletions, or with another UID, the snapshot has the value of another one.
-                let is_copy =
-                    |other: &Deletion| other.uid().zip(last.uid()).is_some_and(|(old, new)| old != new);
+                // Before several deletions, or with another UID or use of a lease, the snapshot has another one's value.
+                let is_copy = |other: &Deletion| {
+                    let has_other_uid = other.uid().zip(last.uid()).is_some_and(|(old, new)| old != new);
+                    has_other_uid || (last.has_value() && last.has_lease != other.has_lease)
+                };
                 let is_same = |other: &Deletion| !other.is_in_gap || (earlier.is_empty() && !is_copy(other));
                 let undated = known.pop_if(|other| {
                     is_trusted && is_same(other) && !other.is_dated() && unknown.contains(other.began)
@@ -142,7 +144,7 @@ impl Findings {
             let is_repeated = earlier.iter().any(|hidden| {
                 let content = (hidden.identity, hidden.has_lease);
                 let is_listed = known.iter().any(|other| (other.identity, other.has_lease) == content);
-                let is_ordinary = hidden.has_expired || is_churn(&self.deletions.scope, hidden, hidden);
+                let is_ordinary = is_churn(&self.deletions.scope, hidden, hidden);
                 !is_listed && !is_ordinary && bounds.unknown_at(hidden.began).is_some()
             });
             if let Some(last) = known.last_mut() {

@@ -192,6 +192,38 @@ fn a_copy_that_has_expired_or_returned_does_not_hide_the_original() -> anyhow::R
 }
 
 #[test]
+fn an_expired_copy_does_not_hide_an_original_that_only_a_snapshot_has() -> anyhow::Result<()> {
+    let mut member = Member::start(&oracle(), &[])?;
+    run_all(&member, "put a/1 original")?;
+    let nightly = save(&member, "nightly.db")?;
+    run_all(&member, "del a/1; put b 1")?;
+    compact(&member)?;
+    let seed = save(&member, "seed.db")?;
+    restore_upstream(&mut member, &seed)?;
+    // A restore resets the Raft index, whereas a purge does not.
+    run_all(&member, &["put c 1"; 10].join("; "))?;
+    run_all(&member, &"put a/1 copy --lease=ID; lease revoke ID".replace("ID", &grant(&member)?))?;
+    compact(&member)?;
+
+    let wal = member.data_dir().join("member/wal");
+    let undo = format!("undo --prefix=a/ --snapshot={nightly} --source-wal-dir={} --dry-run", wal.display());
+    assert_has(&search(&member, 2, &undo)?, "1 key deleted");
+    Ok(())
+}
+
+#[test]
+fn an_expired_original_is_named_if_expired_keys_are_wanted() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let writes = "put a/1 original --lease=ID; lease revoke ID; put a/1 copy; del a/1";
+    run_all(&member, &writes.replace("ID", &grant(&member)?))?;
+    compact(&member)?;
+
+    let undo = format!("undo --prefix=a/ --without-leases {wal} --accept-wal-values --yes");
+    assert_has(&search(&member, 2, &undo)?, "a/1 was deleted more than once");
+    Ok(())
+}
+
+#[test]
 fn an_expired_copy_does_not_return_with_a_new_lease_of_the_same_id() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     let grant_fixed_id = || -> anyhow::Result<()> {
