@@ -148,9 +148,9 @@ pub(super) fn take_back(world: &World) -> Option<Decision> {
         return None;
     }
 
-    // The time counts from the last move, because the outage may be older, and that move may be about to end it.
+    // Each member has this long from its first move. The outage may be older, and that move may be about to end it.
     let down = Vec::from_iter(moved.into_iter().filter(|member| delays_change(world, member)));
-    if down.iter().any(|member| member.delay < STALL_LIMIT) {
+    if down.iter().any(|member| member.total_delay < STALL_LIMIT) {
         return None;
     }
     let member = down.into_iter().find(|member| !is_last_moved(world, member) && can_return(member))?;

@@ -26,10 +26,11 @@ struct MemberTimers {
     absence: Option<Duration>,
     down_for: Option<Duration>,
     delay: Option<Duration>,
+    total_delay: Option<Duration>,
 }
 
 impl Timers {
-    /// Sets `fault_age`, and each member's `absence`, `down_for` and `delay`. On entry, the first two hold what the
+    /// Sets `fault_age`, and each member's `absence`, `down_for` and delays. On entry, the first two hold what the
     /// status implies, from which a restarted operator continues.
     pub fn update(&mut self, world: &mut World, now: Instant) {
         let elapsed = self.time.map_or(Duration::ZERO, |time| now.duration_since(time));
@@ -58,11 +59,13 @@ impl Timers {
                 absence: member.absence,
                 down_for: advance(is_down, last.and_then(|last| last.down_for), elapsed),
                 delay,
+                total_delay: advance(delay.is_some(), last.and_then(|last| last.total_delay), elapsed),
             };
 
             self.members.insert(member.name.clone(), timers);
             world.members[index].down_for = timers.down_for.unwrap_or_default();
             world.members[index].delay = timers.delay.unwrap_or_default();
+            world.members[index].total_delay = timers.total_delay.unwrap_or_default();
         }
 
         self.fault = match self.fault {

@@ -157,6 +157,8 @@ pub struct Member {
     pub down_for: Duration,
     /// For how long the change to the current spec has waited for this member.
     pub delay: Duration,
+    /// The same, but not reset by further edits.
+    pub total_delay: Duration,
     /// The settings with which the member last served.
     pub served_settings: Option<Arc<Settings>>,
 }

@@ -454,6 +454,7 @@ fn member(
         absence: recorded_absence(record),
         down_for: Duration::ZERO,
         delay: Duration::ZERO,
+        total_delay: Duration::ZERO,
         served_settings: settings::of_member(record),
         name,
     }

@@ -43,7 +43,7 @@ fn edits_and_crashes_end_no_quorum_that_a_stateful_set_keeps() {
 
 #[test]
 fn edits_that_blame_the_data_or_the_network_cost_neither_a_quorum_nor_a_volume() {
-    for_each_seed(&[], |seed| Edits::run(seed, Accidents::Misleading));
+    for_each_seed(&[224], |seed| Edits::run(seed, Accidents::Misleading));
 }
 
 fn run_seeds(faults: Faults, rare: &[u64]) {

@@ -889,6 +889,7 @@ impl Sim {
                 // Only a `Sequence` measures time. Without one, each fault counts as a lasting one.
                 down_for: if self.live(name).is_some() { Duration::ZERO } else { Duration::MAX },
                 delay: Duration::ZERO,
+                total_delay: Duration::ZERO,
                 served_settings: record.last_settings.clone(),
                 leaving: record.leaving,
                 is_last_leader: record.last_led == Some(record.epoch),
