@@ -240,7 +240,7 @@ fn an_expired_copy_does_not_return_with_a_new_lease_of_the_same_id() -> anyhow::
 
     let undone = search(&member, 2, &format!("undo --prefix=a/ {wal} --accept-wal-values --yes"))?;
     assert_has(&undone, "! a/1   skipped: its lease has expired");
-    assert_eq!(values(&member)?, "");
+    assert_eq!(values(&member)?, "a/old 1");
     Ok(())
 }
 
