@@ -289,7 +289,11 @@ impl Deletions {
     fn owners(&self) -> Vec<Option<usize>> {
         let by_uid = self.index_by(Deletion::uid);
         let find = |deletion: &Deletion| {
-            let owners = &deletion.object.as_ref().filter(|_| !deletion.is_bulk)?.owners;
+            if deletion.is_bulk {
+                return None;
+            }
+
+            let owners = &deletion.object.as_ref()?.owners;
             let is_cause = |index: &usize| self.all[*index].is_in_effect_at(deletion);
             let deleted = owners.iter().map(|owner| by_uid.get(&*owner.uid)?.iter().copied().rfind(is_cause));
             deleted.collect::<Option<Vec<_>>>()?.into_iter().max()

@@ -73,7 +73,7 @@ test("acknowledged writes are verified, and earlier states can be reviewed", () 
     await page.getByRole("button", { name: "Stop writing" }).click();
   }));
 
-test("the list of lessons shows that it goes on, until its end", () =>
+test("the list of lessons shows that more follow, until its end", () =>
   visit(browser, url, async (page) => {
     const more = page.getByRole("button", { name: "More lessons" });
     await more.click();

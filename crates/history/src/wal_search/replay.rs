@@ -119,7 +119,10 @@ fn record_of(
             Some(before) if put.ignore_value => before.read()?.value,
             _ => put.value.clone(),
         },
-        lease: before.filter(|_| put.ignore_lease).map_or(put.lease, |before| before.lease),
+        lease: match before {
+            Some(before) if put.ignore_lease => before.lease,
+            _ => put.lease,
+        },
         create_revision: before.map_or(created, |before| before.create_revision),
         mod_revision: revision,
         version: 0,

@@ -92,7 +92,9 @@ pub fn check_written<'a>(
         choice.keys_by_uid.contains_key(&*owner.uid)
             || owner.likely_keys(&object).iter().any(|key| afterwards.contains_key(key.as_bytes()))
     };
-    if let Some(owner) = before.owners.first().filter(|_| !before.owners.iter().any(is_stored)) {
+    if let Some(owner) = before.owners.first()
+        && !before.owners.iter().any(is_stored)
+    {
         let [kind, name] = [&owner.kind, &owner.name].map(escaped);
         doubts.add(
             "owner",

@@ -27,7 +27,8 @@ pub async fn read(undo: &mut Undo, revisions: Revisions) -> Result<States, Failu
 
 pub async fn plan(undo: &Undo, revisions: Revisions, states: &States) -> Result<Plan, Failure> {
     let States { before, after, spans_gap } = states;
-    let (client, scope) = (undo.cluster.client(), &undo.scope);
+    let client = undo.cluster.client();
+    let scope = &undo.scope;
     let changed = Vec::from_iter(
         before.values().chain(after.values()).filter(|kv| before.get(&kv.key) != after.get(&kv.key)),
     );
