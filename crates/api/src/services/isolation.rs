@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -52,6 +53,9 @@ const MAX_UNCONFIRMED_TIME_LEFT: Duration = Duration::from_secs(60);
 /// A client that keeps resuming its watches on this member for this long has no other.
 const WATCH_MOVE_PERIOD: Duration = Duration::from_secs(5);
 
+/// A client that has no other member resumes its watches here within this time. Go's client waits up to 0.1 seconds.
+const WATCH_RETURN_TIME: Duration = Duration::from_secs(2);
+
 /// Each waiting call lengthens the delay of later ones by this much, which limits refusals to 2,000 per second.
 const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
 
@@ -69,6 +73,7 @@ pub struct Isolation {
     is_isolated: AtomicBool,
     waiting: AtomicU32,
     refused: AtomicU64,
+    last_watch_move: Mutex<Option<Instant>>,
 }
 
 impl Isolation {
@@ -99,6 +104,17 @@ impl Isolation {
     /// Returns how many calls and streams were sent to other members.
     pub fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
+    }
+
+    /// Returns for how much longer a moved watch may still return to this member.
+    ///
+    /// The member must apply no compaction in that time. It could pass the revision from which the watch resumes, whereas a
+    /// watch that had stayed would get its events.
+    pub fn time_for_watches_to_return(&self) -> Duration {
+        match *self.last_watch_move.lock() {
+            Some(moved) => WATCH_RETURN_TIME.saturating_sub(moved.elapsed()),
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns whether an error message tells the client to repeat its call. The duration of such a call is deliberate.
@@ -292,13 +308,18 @@ pub(super) async fn watch_should_move<M: Member>(member: &M, context: &CallConte
     }
 }
 
-/// Returns whether the watchers that a client has resumed on this member should stay here.
+/// Returns whether the watchers that a client has resumed on this member should stay here, because it has no other.
 ///
-/// While a client with one endpoint opens its stream again, it has no watcher. If the member caught up in that moment,
-/// and applied a compaction, the watch would end. A watch with a token moves only if its client has another member.
+/// A watch with a token moves only if its client has another member.
 pub(super) fn keeps_resumed_watchers<M: Member>(member: &M, context: &CallContext) -> bool {
     let age = member.isolation().and_then(|isolation| isolation.confirmed.age());
     context.token().is_none() && age.is_none_or(|age| age > WATCH_MOVE_PERIOD)
+}
+
+/// Records that a watch is about to move. See [`Isolation::time_for_watches_to_return`].
+pub(super) fn note_watch_move<M: Member>(member: &M) {
+    let isolation = member.isolation().expect("only an isolated member moves a watch");
+    *isolation.last_watch_move.lock() = Some(Instant::now());
 }
 
 /// Completes when a watch or renewal stream should move to another member. End it with [`stream_status`].

@@ -95,10 +95,12 @@ pub async fn watch<M: Member>(
                 return Err(Error::Stopped);
             }
             () = &mut should_move => {
-                let may_move = session.has_new_watcher || !isolation::keeps_resumed_watchers(member, context);
-                // The other members may have compacted any revision meanwhile.
-                if may_move && session.prepare_resume(i64::MAX, responses).await? {
-                    return Err(isolation::stream_status(member).into());
+                if session.has_new_watcher || !isolation::keeps_resumed_watchers(member, context) {
+                    isolation::note_watch_move(member);
+                    // The other members may have compacted any revision meanwhile.
+                    if session.prepare_resume(i64::MAX, responses).await? {
+                        return Err(isolation::stream_status(member).into());
+                    }
                 }
                 should_move.set(isolation::watch_should_move(member, context));
             }
