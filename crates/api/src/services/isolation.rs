@@ -56,6 +56,9 @@ const WATCH_MOVE_PERIOD: Duration = Duration::from_secs(5);
 /// A client that has no other member resumes its watches here within this time. Go's client waits up to 0.1 seconds.
 const WATCH_RETURN_TIME: Duration = Duration::from_secs(2);
 
+/// Clients resume one watcher per round trip. From 50 ms away, this many fit into [`WATCH_RETURN_TIME`].
+const MAX_MOVED_WATCHERS: usize = 32;
+
 /// Each waiting call lengthens the delay of later ones by this much, which limits refusals to 2,000 per second.
 const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
 
@@ -308,18 +311,28 @@ pub(super) async fn watch_should_move<M: Member>(member: &M, context: &CallConte
     }
 }
 
-/// Returns whether the watchers that a client has resumed on this member should stay here, because it has no other.
-///
-/// A watch with a token moves only if its client has another member.
-pub(super) fn keeps_resumed_watchers<M: Member>(member: &M, context: &CallContext) -> bool {
-    let age = member.isolation().and_then(|isolation| isolation.confirmed.age());
-    context.token().is_none() && age.is_none_or(|age| age > WATCH_MOVE_PERIOD)
+/// The watchers of one stream.
+pub(super) struct Watchers {
+    pub count: usize,
+    /// Whether each continues where this member would have left it.
+    pub are_all_resumed: bool,
 }
 
-/// Records that a watch is about to move. See [`Isolation::time_for_watches_to_return`].
-pub(super) fn note_watch_move<M: Member>(member: &M) {
+/// Decides whether a watch stream moves after [`watch_should_move`] has completed, and records the time if it does.
+pub(super) fn begin_watch_move<M: Member>(member: &M, context: &CallContext, watchers: Watchers) -> bool {
     let isolation = member.isolation().expect("only an isolated member moves a watch");
+
+    // A watch with a token gets here only if its client has another member.
+    if context.token().is_none() {
+        let is_period_over = isolation.confirmed.age().is_none_or(|age| age > WATCH_MOVE_PERIOD);
+        let has_no_other_member = watchers.are_all_resumed && is_period_over;
+        if has_no_other_member || watchers.count > MAX_MOVED_WATCHERS {
+            return false;
+        }
+    }
+
     *isolation.last_watch_move.lock() = Some(Instant::now());
+    true
 }
 
 /// Completes when a watch or renewal stream should move to another member. End it with [`stream_status`].

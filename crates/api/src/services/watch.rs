@@ -95,12 +95,10 @@ pub async fn watch<M: Member>(
                 return Err(Error::Stopped);
             }
             () = &mut should_move => {
-                if session.has_new_watcher || !isolation::keeps_resumed_watchers(member, context) {
-                    isolation::note_watch_move(member);
-                    // The other members may have compacted any revision meanwhile.
-                    if session.prepare_resume(i64::MAX, responses).await? {
-                        return Err(isolation::stream_status(member).into());
-                    }
+                let may_move = isolation::begin_watch_move(member, context, session.watchers());
+                // The other members may have compacted any revision meanwhile.
+                if may_move && session.prepare_resume(i64::MAX, responses).await? {
+                    return Err(isolation::stream_status(member).into());
                 }
                 should_move.set(isolation::watch_should_move(member, context));
             }
@@ -133,6 +131,10 @@ struct Checking<'a> {
 }
 
 impl<'a, M: Member> Session<'a, M> {
+    fn watchers(&self) -> isolation::Watchers {
+        isolation::Watchers { count: self.out.watchers.len(), are_all_resumed: !self.has_new_watcher }
+    }
+
     /// Sends what the client needs to resume its watchers from a history that begins at `kept_from`. Returns false if
     /// that is not possible yet.
     async fn prepare_resume(&mut self, kept_from: i64, responses: &mut Responses) -> Result<bool, Error> {

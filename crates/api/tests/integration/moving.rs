@@ -54,14 +54,14 @@ fn isolate(fixture: &Fixture) {
 /// An open stream.
 struct Stream {
     incoming: Incoming,
-    _outgoing: h2::SendStream<Bytes>,
+    outgoing: h2::SendStream<Bytes>,
 }
 
 async fn open(fixture: &Fixture, head: http::request::Builder, message: &impl Message) -> Stream {
     let mut sender = fixture.client().await.send.ready().await.unwrap();
     let (response, mut outgoing) = sender.send_request(head.body(()).unwrap(), false).unwrap();
     outgoing.send_data(frame(message), false).unwrap();
-    Stream { incoming: Incoming::new(within(response).await.unwrap().into_body()), _outgoing: outgoing }
+    Stream { incoming: Incoming::new(within(response).await.unwrap().into_body()), outgoing }
 }
 
 async fn watch(
@@ -226,6 +226,34 @@ async fn a_watch_that_keeps_coming_back_stays_while_new_ones_move() {
         resumed.incoming.next::<pb::WatchResponse>().await.is_some()
     };
     WAIT.until("a resumed watch stays", stays).await;
+}
+
+/// A distant client with one endpoint needed longer to resume its watchers than a compaction waits for them.
+#[tokio::test]
+async fn a_stream_with_many_watchers_stays() {
+    let fixture = start();
+    let create = pb::WatchCreateRequest { key: "other".into(), ..Default::default() };
+    let create =
+        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let with_watchers = async |count: usize| {
+        let mut stream = watch(&fixture, from_go(path::WATCH), "key", 0).await;
+        for _ in 1..count {
+            stream.outgoing.send_data(frame(&create), false).unwrap();
+            assert!(stream.incoming.next::<pb::WatchResponse>().await.unwrap().created);
+        }
+        stream
+    };
+    let moving = with_watchers(32).await;
+    let mut staying = with_watchers(33).await;
+
+    isolate(&fixture);
+    assert_eq!(rest(moving).await.1, (14, REASON.to_owned()));
+    // This move begins after that of `staying` would have ended.
+    let later = watch(&fixture, from_go(path::WATCH), "key", 0).await;
+    assert_eq!(rest(later).await.1, (14, REASON.to_owned()));
+
+    write(&fixture, "key");
+    assert_eq!(staying.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
 }
 
 #[tokio::test]
