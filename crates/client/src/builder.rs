@@ -184,13 +184,14 @@ impl ClientBuilder {
 }
 
 impl Client {
-    /// Waits for a connection, and logs in. A timeout says which of the two steps it has ended.
-    async fn log_in_within(&self, timeout: Duration) -> Result<(), Error> {
+    /// Waits for a connection, chooses the cluster, and logs in. A timeout says whether a connection was open.
+    pub(crate) async fn log_in_within(&self, timeout: Duration) -> Result<(), Error> {
         let first = self.for_background(true);
         let mut is_connected = false;
         let steps = async {
             first.connection().await;
             is_connected = true;
+            self.shared.pool.choose_cluster().await;
             first.login(None).await
         };
 

@@ -11,6 +11,7 @@
 //!
 //! Calls avoid a connection whose member cannot serve ([`health`]), and never use one to another cluster ([`identity`]).
 
+mod first_cluster;
 pub(crate) mod health;
 mod identity;
 
@@ -382,6 +383,7 @@ impl SlotTask {
 
             if self.slot.state().last_failure.replace(failure.clone()).as_ref() != Some(&failure) {
                 tracing::warn!(endpoint = self.slot.endpoint.authority, error = failure, "cannot connect");
+                self.changing.send_replace(());
             }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);

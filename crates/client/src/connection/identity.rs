@@ -63,11 +63,23 @@ impl OwnCluster {
         cluster_id == UNKNOWN || cluster_id == self.id.load(Ordering::Relaxed)
     }
 
-    /// Records a new connection. The first one that tells its cluster decides.
+    /// Records a new connection. The first one that tells its cluster decides, until [`OwnCluster::choose`].
     pub fn note_connection(&self, cluster_id: u64) {
         let _ = self.id.compare_exchange(UNKNOWN, cluster_id, Ordering::Relaxed, Ordering::Relaxed);
         if self.admits(cluster_id) {
             *self.missing_since() = None;
+        }
+    }
+
+    /// Sets the cluster of a client that has sent no request yet.
+    pub fn choose(&self, cluster_id: u64) {
+        let other = self.id.swap(cluster_id, Ordering::Relaxed);
+        if other != cluster_id {
+            tracing::warn!(
+                cluster_id,
+                other,
+                "the endpoints belong to several clusters; using the most frequent"
+            );
         }
     }
 

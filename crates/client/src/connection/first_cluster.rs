@@ -1,0 +1,54 @@
+//! Chooses the cluster of a new client: the one to which most endpoints lead, or in a tie the one that is listed first.
+//!
+//! The endpoint that answers first may be the reused address of a removed member, so it must not decide alone.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::identity::UNKNOWN;
+use super::{Pool, Slot};
+
+/// How long a client with a connection waits for the endpoints that have neither answered nor failed.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Pool {
+    /// Chooses the cluster. Call it before the first request, when one connection is open.
+    pub async fn choose_cluster(&self) {
+        let mut changed = self.changed.clone();
+        let answers = async {
+            while !self.has_enough_answers() {
+                changed.changed().await.expect("the pool holds the sender");
+            }
+        };
+        // After the timeout, the endpoints that have answered decide.
+        let _ = timeout(ANSWER_TIMEOUT, answers).await;
+
+        if let Some((cluster_id, _)) = self.most_frequent_cluster() {
+            self.own_cluster.choose(cluster_id);
+        }
+    }
+
+    fn has_enough_answers(&self) -> bool {
+        let has_majority = self.most_frequent_cluster().is_some_and(|(_, count)| count >= self.quorum());
+        has_majority || self.slots().iter().all(|slot| slot.was_tried())
+    }
+
+    /// Returns a cluster ID, and the number of open connections that have it.
+    fn most_frequent_cluster(&self) -> Option<(u64, usize)> {
+        let mut ids: Vec<u64> =
+            self.slots().iter().filter_map(|slot| Some(slot.live()?.cluster_id)).collect();
+        ids.retain(|id| *id != UNKNOWN);
+
+        let with_count = |id: &u64| (*id, ids.iter().filter(|other| *other == id).count());
+        // `max_by_key` returns the last of equal elements.
+        ids.iter().rev().map(with_count).max_by_key(|(_, count)| *count)
+    }
+}
+
+impl Slot {
+    fn was_tried(&self) -> bool {
+        let state = self.state();
+        state.connection.is_some() || state.last_failure.is_some()
+    }
+}
