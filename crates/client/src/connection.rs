@@ -400,6 +400,7 @@ impl SlotTask {
                 replacement = self.replacement_for(&connection) => Some(replacement),
             };
             let Some(replacement) = replacement else {
+                self.own_cluster.note_close(connection.cluster_id);
                 self.slot.state().connection = None;
                 // A connection to another cluster may be all that is left.
                 self.changing.send_replace(());

@@ -52,3 +52,47 @@ impl Slot {
         state.connection.is_some() || state.last_failure.is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+    use crate::fake::{self, say};
+
+    /// Each endpoint tells a cluster ID after a number of milliseconds. Returns the ID that calls then use, and how many
+    /// milliseconds the choice took.
+    async fn choice(answers: &[(u64, u64)]) -> (u64, u128) {
+        let client = fake::client(answers.len(), |_| say(&())).await;
+        let pool = &client.shared.pool;
+        let slots = pool.slots().clone();
+        for (slot, &(cluster_id, millis)) in slots.into_iter().zip(answers) {
+            let mut connection = slot.state().connection.take().unwrap();
+            connection.cluster_id = cluster_id;
+            let shared = client.shared.clone();
+            tokio::spawn(async move {
+                sleep(Duration::from_millis(millis)).await;
+                shared.pool.own_cluster.note_connection(cluster_id);
+                slot.state().connection = Some(connection);
+                shared.pool.changing.send_replace(());
+            });
+        }
+
+        let start = Instant::now();
+        client.log_in_within(Duration::from_secs(6)).await.unwrap();
+        (pool.ready().await.cluster_id, start.elapsed().as_millis())
+    }
+
+    /// A program that started with one outdated endpoint among three sent all its writes to the other cluster.
+    #[tokio::test(start_paused = true)]
+    async fn the_endpoint_that_answers_first_does_not_decide() {
+        assert_eq!(choice(&[(2, 0), (1, 10), (1, 20)]).await, (1, 20));
+        assert_eq!(choice(&[(1, 30), (2, 0)]).await, (1, 30));
+        assert_eq!(choice(&[(1, 10), (1, 60_000), (2, 0)]).await, (1, 1000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_majority_does_not_wait_for_an_endpoint_that_hangs() {
+        assert_eq!(choice(&[(1, 60_000), (1, 0), (1, 10)]).await, (1, 10));
+    }
+}

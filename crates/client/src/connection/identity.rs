@@ -2,8 +2,10 @@
 //!
 //! The address of a removed member can later belong to another cluster. So the client asks each new connection for its
 //! cluster ID, and uses only those with its own. A restore changes the ID of all members at once. The client follows that
-//! when no connection has the old ID.
+//! when no connection has the old ID. It follows a minority of its endpoints only after a delay, and never into a cluster
+//! that has run beside its own.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -56,6 +58,17 @@ pub(super) struct OwnCluster {
     id: AtomicU64,
     /// Since when calls have found connections only to other clusters.
     missing_since: Mutex<Option<Instant>>,
+    /// The IDs that connections have told.
+    seen: Mutex<HashMap<u64, Seen>>,
+}
+
+/// When a cluster was first seen, relative to the last connection to the client's own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Seen {
+    /// Both ran at the same time.
+    Before,
+    /// It may have replaced the client's own.
+    After,
 }
 
 impl OwnCluster {
@@ -68,6 +81,14 @@ impl OwnCluster {
         let _ = self.id.compare_exchange(UNKNOWN, cluster_id, Ordering::Relaxed, Ordering::Relaxed);
         if self.admits(cluster_id) {
             *self.missing_since() = None;
+        }
+        self.seen().entry(cluster_id).or_insert(Seen::After);
+    }
+
+    /// Records that a connection has closed.
+    pub fn note_close(&self, cluster_id: u64) {
+        if self.admits(cluster_id) {
+            self.seen().values_mut().for_each(|seen| *seen = Seen::Before);
         }
     }
 
@@ -94,9 +115,15 @@ impl OwnCluster {
         let count = |id: u64| open.iter().filter(|other| **other == id).count();
         let other = open.iter().copied().max_by_key(|id| count(*id))?;
         let mut missing_since = self.missing_since();
-        let due = *missing_since.get_or_insert(now) + MINORITY_DELAY;
-        if now < due && !types::quorum::is_reached(count(other), endpoints) {
-            return Some(due);
+        if !types::quorum::is_reached(count(other), endpoints) {
+            if self.seen().get(&other) == Some(&Seen::Before) {
+                return None;
+            }
+
+            let due = *missing_since.get_or_insert(now) + MINORITY_DELAY;
+            if now < due {
+                return Some(due);
+            }
         }
 
         let previous = self.id.swap(other, Ordering::Relaxed);
@@ -111,6 +138,10 @@ impl OwnCluster {
 
     fn missing_since(&self) -> MutexGuard<'_, Option<Instant>> {
         self.missing_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn seen(&self) -> MutexGuard<'_, HashMap<u64, Seen>> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -136,6 +167,25 @@ mod tests {
         let own = cluster_one();
         own.reconsider(&[2, 2], 3);
         assert!(own.admits(2) && !own.admits(1));
+    }
+
+    /// After an outage of over 30 seconds, a program wrote to the cluster that had taken over one of its endpoints.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_never_follows_a_minority_that_has_run_beside_its_cluster() {
+        let own = cluster_one();
+        own.note_close(1);
+
+        for _ in 0..2 {
+            assert_eq!(own.reconsider(&[2], 3), None);
+            tokio::time::sleep(MINORITY_DELAY).await;
+        }
+        assert!(own.admits(1));
+
+        // A cluster that appears later may be a restored one.
+        own.note_connection(3);
+        tokio::time::sleep_until(own.reconsider(&[3], 3).unwrap()).await;
+        own.reconsider(&[3], 3);
+        assert!(own.admits(3));
     }
 
     #[tokio::test(start_paused = true)]
