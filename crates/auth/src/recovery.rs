@@ -35,7 +35,7 @@ pub struct RecoveryPassword {
 impl RecoveryPassword {
     /// Creates a password, which the caller stores in the file at the absolute `path`.
     pub fn new(random: [u8; RANDOM_BYTES], path: &Path) -> Self {
-        let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = gotext::hex(&random);
         Self { text: format!("{PREFIX}{digits}"), refusal: format!("{REFUSAL}{}", path.display()) }
     }
 

@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 pub mod duration;
+mod hex;
 mod json;
 #[doc(hidden)]
 pub mod json_writer;
@@ -24,6 +25,8 @@ mod size;
 mod typed_size;
 
 pub use duration::GoDuration;
+#[doc(hidden)]
+pub use hex::hex;
 pub use json::{Escapes, json_string, log_string, write_json_string};
 pub use number::{NumberFault, boolean, float, int, parse_bool, parse_int, parse_uint, uint};
 #[doc(hidden)]

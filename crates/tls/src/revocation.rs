@@ -9,7 +9,6 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 use crate::certificate::Certificate;
 use crate::files::{FileError, content, read};
 use crate::reload::Reloading;
-use crate::text;
 use crate::verify::VerifyError;
 
 pub(crate) struct RevocationList {
@@ -29,7 +28,7 @@ impl RevocationList {
 
         match presented.iter().find(|certificate| revoked.contains(&certificate.serial)) {
             None => Ok(()),
-            Some(certificate) => Err(VerifyError::Revoked(text::hex(&certificate.serial))),
+            Some(certificate) => Err(VerifyError::Revoked(gotext::hex(&certificate.serial))),
         }
     }
 }
@@ -120,7 +119,7 @@ mod tests {
     fn revoked(parts: &[&[u8]]) -> Result<Vec<String>, String> {
         let serials =
             load_list(file_of(parts).path().to_str().unwrap()).map_err(|error| error.to_string())?;
-        let mut serials: Vec<_> = serials.iter().map(|serial| text::hex(serial)).collect();
+        let mut serials: Vec<_> = serials.iter().map(|serial| gotext::hex(serial)).collect();
         serials.sort();
         Ok(serials)
     }

@@ -18,10 +18,6 @@ pub(crate) fn reason(error: &io::Error) -> String {
     types::os_reason(error).to_lowercase()
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn tls(error: &Error) -> String {
     match error {
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),

@@ -129,7 +129,7 @@ fn compacted_revision(view: &View) -> Result<i64, Error> {
 fn describe(bucket: BucketId, key: &[u8], how: &str) -> String {
     match bucket {
         BucketId::Lease => {
-            let id: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+            let id = gotext::hex(key);
             format!("lease {id} {how}")
         }
         BucketId::AuthUsers => format!("user {} {how}", quote(key)),

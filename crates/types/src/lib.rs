@@ -30,6 +30,8 @@ pub use os::os_reason;
 pub use proxy::{Proxy, ProxyRules};
 pub use raft::{ConfState, Entry, EntryKind, HardState, Snapshot};
 pub use range::KeyRange;
+#[doc(hidden)]
+pub use range::prefix_end;
 pub use revision::{ParseRevisionError, RecordKey, Revision};
 pub use version::{CompatVersion, ParseVersionError, Version};
 

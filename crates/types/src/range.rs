@@ -49,9 +49,29 @@ impl KeyRange {
     }
 }
 
+/// Returns the `range_end` for a prefix: the first key after all keys that begin with `prefix`.
+///
+/// If the prefix consists only of 0xff bytes, there is no such key. The result is then `"\0"`, which means "no upper
+/// bound".
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    let Some(last) = prefix.iter().rposition(|byte| *byte != 0xff) else { return Bytes::from_static(b"\0") };
+
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    end.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_ends_at_the_first_key_without_it() {
+        assert_eq!(prefix_end(b"name/"), "name0");
+        assert_eq!(prefix_end(b"a\xff\xff"), "b");
+        assert_eq!(prefix_end(b"\xff"), "\0");
+        assert_eq!(prefix_end(b""), "\0");
+    }
 
     #[test]
     fn wire_forms() {

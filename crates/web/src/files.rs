@@ -80,7 +80,7 @@ fn kind(name: &str) -> &'static str {
 
 fn tag(bytes: &[u8]) -> String {
     let hash = Sha256::digest(bytes);
-    let digits: String = hash.iter().take(12).map(|byte| format!("{byte:02x}")).collect();
+    let digits = gotext::hex(&hash[..12]);
     format!("\"{digits}\"")
 }
 

@@ -155,7 +155,7 @@ fn constant_time_eq(one: &str, other: &str) -> bool {
 fn secret() -> std::io::Result<String> {
     let mut bytes = [0; 16];
     env::platform::fill_random(&mut bytes)?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(gotext::hex(&bytes))
 }
 
 #[cfg(test)]

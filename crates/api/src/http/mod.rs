@@ -30,7 +30,8 @@ use crate::grpc::{HttpBody, Peer};
 use crate::member::Member;
 
 const NO_SNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
-const PLAIN_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+#[doc(hidden)]
+pub const PLAIN_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
 /// Generates the body of a response on demand.
 pub type TextSource = Box<dyn Fn() -> String + Send + Sync>;
@@ -217,7 +218,9 @@ pub(crate) fn body(text: impl Into<Bytes>) -> HttpBody {
     Full::new(text.into()).map_err(|never: Infallible| match never {}).boxed_unsync()
 }
 
-fn typed(status: StatusCode, content_type: HeaderValue, text: impl Into<Bytes>) -> Response<HttpBody> {
+/// Returns a response with this content type and body.
+#[doc(hidden)]
+pub fn typed(status: StatusCode, content_type: HeaderValue, text: impl Into<Bytes>) -> Response<HttpBody> {
     let mut response = Response::new(body(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -225,7 +228,8 @@ fn typed(status: StatusCode, content_type: HeaderValue, text: impl Into<Bytes>) 
 }
 
 /// Returns an error response in the format of Go's `http.Error`: plain text followed by a newline.
-pub(crate) fn error(status: StatusCode, text: &str) -> Response<HttpBody> {
+#[doc(hidden)]
+pub fn error(status: StatusCode, text: &str) -> Response<HttpBody> {
     let mut response = typed(status, PLAIN_TEXT, format!("{text}\n"));
     response.headers_mut().insert(NO_SNIFF, HeaderValue::from_static("nosniff"));
     response

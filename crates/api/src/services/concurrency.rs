@@ -15,7 +15,7 @@ use mvcc::EventKind;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use proto::{etcdserverpb as pb, mvccpb, v3electionpb as electionpb, v3lockpb as lockpb};
-use types::{KeyRange, LeaseId};
+use types::{KeyRange, LeaseId, prefix_end};
 
 use super::watch::Watcher;
 use super::{access, kv, lease};
@@ -247,18 +247,6 @@ fn contender_key(prefix: &[u8], lease: LeaseId) -> Bytes {
     [prefix, format!("{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat().into()
 }
 
-/// Returns the first key after all keys that start with `prefix`.
-fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
-}
-
 fn oldest_under(prefix: &Bytes) -> pb::RangeRequest {
     by_creation(prefix, pb::range_request::SortOrder::Ascend)
 }
@@ -472,8 +460,5 @@ mod tests {
     fn keys_are_the_recipes() {
         assert_eq!(contender_key(b"name/", LeaseId(0x1f)), "name/1f");
         assert_eq!(contender_key(b"name/", LeaseId(-1)), "name/-1");
-        assert_eq!(prefix_end(b"name/"), "name0");
-        assert_eq!(&prefix_end(b"a\xff")[..], b"b");
-        assert_eq!(&prefix_end(b"\xff")[..], b"\0");
     }
 }

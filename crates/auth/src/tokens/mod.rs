@@ -98,7 +98,7 @@ impl Default for Tokens {
 
 /// Returns a short hash of a token that is safe to write to the server log.
 pub fn fingerprint(token: &str) -> String {
-    Sha256::digest(token).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    gotext::hex(&Sha256::digest(token)[..6])
 }
 
 /// The configuration of a token provider.

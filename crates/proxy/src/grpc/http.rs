@@ -10,7 +10,6 @@
 //!
 //! **Source**: etcd `server/proxy/grpcproxy/{health,metrics}.go`.
 
-use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
@@ -18,11 +17,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use api::grpc::{HttpBody, Peer};
+use api::http::{PLAIN_TEXT, error, typed};
 use bytes::Bytes;
 use client::{Address, Client, Encryption, Endpoint};
-use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::header::{ALLOW, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
 use proto::etcdserverpb as pb;
 use telemetry::log;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -38,9 +37,6 @@ const METRICS_FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const PROFILES: &str = "/debug/pprof";
 /// The key that health checks read.
 const HEALTH_KEY: &str = "a";
-
-const PLAIN_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
-const NO_SNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 
 /// A function that renders the body of `/proxy/metrics`.
 pub type MetricsText = Box<dyn Fn() -> String + Send + Sync>;
@@ -208,18 +204,4 @@ fn failure_reason<T>(outcome: Result<T, client::Error>) -> Option<String> {
         }
         _ => None,
     }
-}
-
-fn typed(status: StatusCode, content_type: HeaderValue, text: impl Into<Bytes>) -> Response<HttpBody> {
-    let body = Full::new(text.into()).map_err(|never: Infallible| match never {}).boxed_unsync();
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, content_type);
-    response
-}
-
-fn error(status: StatusCode, text: &str) -> Response<HttpBody> {
-    let mut response = typed(status, PLAIN_TEXT, format!("{text}\n"));
-    response.headers_mut().insert(NO_SNIFF, HeaderValue::from_static("nosniff"));
-    response
 }

@@ -140,7 +140,7 @@ fn build_id(notes: &[u8]) -> Option<String> {
         let (name, after) = after.split_at_checked(name_len.next_multiple_of(4))?;
         let (desc, after) = after.split_at_checked(desc_len.next_multiple_of(4))?;
         if word(8) == KIND && name.starts_with(b"GNU\0") {
-            return Some(desc[..desc_len].iter().map(|byte| format!("{byte:02x}")).collect());
+            return Some(gotext::hex(&desc[..desc_len]));
         }
         rest = after;
     }
