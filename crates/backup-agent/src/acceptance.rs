@@ -55,7 +55,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_on_an_old_timeline_reports_a_newer_unaccepted_one() {
-        let (store, (reporter, _)) = (Store::in_memory(), reporter());
+        let store = Store::in_memory();
+        let (reporter, _) = reporter();
         for full in ["full/20261220T072503.123Z-r5-i9-l1.db.zst", "full/20261220T082503.123Z-r1-i4-l2.db.zst"]
         {
             store.put(&Name::parse(full).unwrap(), "x".into()).await.unwrap();

@@ -162,7 +162,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_empty_or_different_archive_is_refused() {
-        let (store, ours) = (Store::in_memory(), manifest("a"));
+        let store = Store::in_memory();
+        let ours = manifest("a");
         let destination = Destination::new(Arc::new(SimDisk::new()), Path::new(""), "s3://b/p");
         let refusal = async || destination.check(&store, &ours).await.unwrap_err().to_string();
         assert!(refusal().await.starts_with("s3://b/p is missing or empty"));

@@ -482,7 +482,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_waiting_member_shows_the_range_and_the_errors_of_the_shipper() {
-        let ((shipper, _), (standby, _)) = (reporter(), reporter());
+        let (shipper, _) = reporter();
+        let (standby, _) = reporter();
         let record = Shipper { name: "m1".to_owned(), until: Moment(9), ..Shipper::default() };
         let shown = || {
             standby.stands_by(&record, Some(&shipper.report()));

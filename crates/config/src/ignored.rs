@@ -152,7 +152,8 @@ mod tests {
             ("experimental-initial-corrupt-check", "true", "set feature-gates in"),
             ("raft-read-timeout", "9s", "no key"),
         ] {
-            let (flag, variable) = (format!("--{name}"), variable_name(name));
+            let flag = format!("--{name}");
+            let variable = variable_name(name);
             for (source, found) in [
                 (&flag, warnings(&[&format!("{flag}={value}")], &[])),
                 (&variable, warnings(&[], &[(&variable, value)])),

@@ -122,7 +122,8 @@ mod tests {
             Entry { data: v2.encode_to_vec().into(), ..put(2, 1) },
             put(3, 1),
         ];
-        let (mut trimmer, mut copy) = (Trimmer::new(3, 0), entries.clone());
+        let mut trimmer = Trimmer::new(3, 0);
+        let mut copy = entries.clone();
         (1..=3).for_each(|len| trimmer.visit(&mut entries[..len]));
         (1..=3).for_each(|len| discard_write(&mut copy[..len]));
         assert_eq!(copy, entries);

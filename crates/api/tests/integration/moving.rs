@@ -92,7 +92,9 @@ async fn an_isolated_member_refuses_calls_that_need_a_leader_before_it_proposes_
     let fixture = start();
     isolate(&fixture);
     let lock = proto::v3lockpb::LockRequest { name: "lock".into(), lease: 0 };
-    let (put, linearizable, txn) = (put("key"), range(false), read_only_txn(false));
+    let put = put("key");
+    let linearizable = range(false);
+    let txn = read_only_txn(false);
     let login = pb::AuthenticateRequest::default();
 
     let answers = tokio::join!(
@@ -132,7 +134,8 @@ async fn an_isolated_member_refuses_no_other_call() {
 #[tokio::test]
 async fn only_connections_that_needed_a_leader_are_released() {
     let fixture = start();
-    let (writer, reader) = (fixture.client().await, fixture.client().await);
+    let writer = fixture.client().await;
+    let reader = fixture.client().await;
     let read = async |client: &Client| client.try_call(request(path::RANGE), vec![frame(&range(true))]).await;
     assert_eq!(writer.unary(path::PUT, &put("key")).await.code(), 0);
     read(&reader).await.unwrap();

@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn version_1_is_kept_until_its_own_token_overrides_it() {
-        let (disk, dir) = (env::sim::SimDisk::new(), Path::new("member"));
+        let disk = env::sim::SimDisk::new();
+        let dir = Path::new("member");
         let resume = |token: &str| {
             let directory = Directory { overrides: Overrides(token.to_owned()), ..Directory::default() };
             LostEntries::resume(&disk, dir, &directory, true)

@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn version_1_is_read_and_written_and_no_part_of_it_is_accepted() {
-        let (disk, dir) = (env::sim::SimDisk::new(), Path::new("member"));
+        let disk = env::sim::SimDisk::new();
+        let dir = Path::new("member");
         let path = dir.join(FILE_NAME);
         let origin = Some(Origin { revision: 201, checksum: 0x0bad_cafe });
         disk.create_dir_all(dir, 0o700).unwrap();

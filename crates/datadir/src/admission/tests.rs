@@ -91,7 +91,8 @@ fn verdict(directory: &Directory, survey: &Survey) -> String {
 
 #[test]
 fn members_with_other_voters() {
-    let (empty, restored) = (Unused(Origin::EMPTY), Unused(BACKUP));
+    let empty = Unused(Origin::EMPTY);
+    let restored = Unused(BACKUP);
     let same_revision = Unused(Origin { checksum: 8, ..BACKUP });
     let rows: &[(State, u64, &[Peer], &str)] = &[
         (New, 3, &[], "wait unconfirmed"),

@@ -173,7 +173,8 @@ fn a_damaged_long_value_is_rebuilt_or_named() {
     workload.put("long", 5 * PAGE, 0);
     workload.extend(150, false);
     let sound = purged(&workload.files(0));
-    let (mut zeroed, mut flipped) = (sound.clone(), sound.clone());
+    let mut zeroed = sound.clone();
+    let mut flipped = sound.clone();
     for offset in sound.find(&workload.keys[&b"long"[..]].0[..30]) {
         zeroed.zero(offset / PAGE + 2);
         flipped.db()[offset + PAGE] ^= 4;
@@ -394,7 +395,8 @@ fn an_old_wal_is_not_replayed_over_a_restore_whose_root_is_lost() {
         (0..60).for_each(|number| workload.put(&format!("key/{number}"), 150, lease));
         workload
     };
-    let (restored, mut old) = (before_deletion(), before_deletion());
+    let restored = before_deletion();
+    let mut old = before_deletion();
     old.revoke_oldest();
 
     // Without the meta pages, the search finds a root of the old cluster.
@@ -468,7 +470,8 @@ fn a_running_member_is_refused() {
     let files = Workload::mixed(13, 10, false).files(0);
     let segment = files.segments[0].0.file_name();
     for (name, kind) in [("db", env::LockKind::FlockExclusive), (&segment, env::LockKind::OfdExclusive)] {
-        let (disk, dir) = (files.disk(), Path::new("d"));
+        let disk = files.disk();
+        let dir = Path::new("d");
         let held = disk.open(&dir.join(name), env::OpenMode::ReadWrite).unwrap();
         assert!(held.try_lock(kind).unwrap());
         assert!(matches!(Source::member(&*disk, dir, dir), Err(Error::InUse(path)) if path.ends_with(name)));

@@ -196,7 +196,8 @@ impl Workload {
         let mut db = vec![0; size as usize];
         disk.open(Path::new("db"), OpenMode::Read).unwrap().read_at(&mut db, 0).unwrap();
 
-        let (mut encoder, mut segments) = (Encoder::new(0), Vec::new());
+        let mut encoder = Encoder::new(0);
+        let mut segments = Vec::new();
         for (batch, sequence) in self.entries.chunks(ENTRIES_PER_SEGMENT).zip(0..) {
             encoder.crc_record();
             encoder.metadata(b"\x08\x01\x10\x02");

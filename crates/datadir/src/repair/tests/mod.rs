@@ -169,7 +169,8 @@ impl Member {
     fn work(&mut self, commits: u64) {
         for _ in 0..commits {
             for _ in 0..3 {
-                let (index, revision) = (self.parts.wal.last_index(), self.parts.store.current_revision());
+                let index = self.parts.wal.last_index();
+                let revision = self.parts.store.current_revision();
                 let mut request = pb::InternalRaftRequest::default();
                 let key = format!("key {}", index % 23).into();
                 match index % 50 {
@@ -284,7 +285,8 @@ impl Used {
 
     /// Returns a copy of the disk with random damage to the database.
     fn damaged(&self, seed: u64) -> SimDisk {
-        let (disk, mut random) = (self.copy(), SeededRandom::new(seed));
+        let disk = self.copy();
+        let mut random = SeededRandom::new(seed);
         let size = bolt::stored_states(&disk, db()).unwrap()[0].size_bytes();
         match seed % 10 {
             0 => disk.remove_file(db()).unwrap(),
@@ -314,7 +316,8 @@ fn any_damage_is_repaired_while_the_wal_is_complete() {
 #[test]
 fn with_a_purged_wal_a_member_has_all_its_data_or_changes_nothing() {
     let used = used(true);
-    let (mut repaired, mut refused) = (0, 0);
+    let mut repaired = 0;
+    let mut refused = 0;
     for seed in 0..100 {
         let disk = used.damaged(seed);
         let before = disk.exists(db()).unwrap().then(|| read(&disk, db()));
@@ -365,7 +368,8 @@ fn a_flipped_bit_in_an_old_page_is_corrected_although_the_wal_is_purged() {
     member.request(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
     member.work(130);
     member.purge(1);
-    let (data, disk) = (member.data(), member.disk.crash(Survival::Everything));
+    let data = member.data();
+    let disk = member.disk.crash(Survival::Everything);
     let bytes = read(&disk, db());
     let is_start = |at: &usize| bytes[*at] != b'#' && bytes[at + 1..].starts_with(&[b'#'; 3000]);
     let places: Vec<usize> = (0..bytes.len() - 1).filter(is_start).collect();

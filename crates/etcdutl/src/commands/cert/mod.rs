@@ -174,7 +174,8 @@ fn rewrite_member(
     }
     folders::replace(&files)?;
 
-    let (name, urls) = (shell_word(&member.name), shell_word(member.peer_urls()));
+    let name = shell_word(&member.name);
+    let urls = shell_word(member.peer_urls());
     Ok(format!(
         "{text}{}Tell the cluster with one of these commands, unless you have done so:\n  \
          etcdctl member replace {name} --peer-urls {urls}  # if it has failed, and its data directory is now empty\n  \
