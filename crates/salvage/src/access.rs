@@ -1,5 +1,8 @@
 //! Decides whether authentication is enabled in the new member. Damage must not open a protected cluster to everyone,
 //! so authentication is enabled unless the files show that it was disabled.
+//!
+//! With [`Method::ReplayAll`], the users and roles come from replaying a complete WAL. With the other methods, they come
+//! from the damaged database. An *offline change* is one by `etcdutl auth`, which writes no WAL entry, so a replay lacks it.
 
 use auth::AuthStore;
 use backend::{Backend, BucketId, Change, schema};
@@ -91,7 +94,7 @@ fn may_lack_offline_change(evidence: &Evidence, method: Method, store: &AuthStor
         return false;
     }
 
-    // A replay knows no offline change. The database confirms its result up to this entry.
+    // A replay knows no offline change. The database confirms its result up to this entry, or not at all (0).
     let confirmed = if database.has_complete_auth() { database.applied() } else { 0 };
     let has_unconfirmed_record = offline_auth_revision.is_some() && confirmed == 0;
     // The replay refuses such a change, but it succeeded if authentication had been disabled offline.
@@ -106,11 +109,14 @@ fn may_have_been_enabled(evidence: &Evidence, store: &AuthStore) -> bool {
     // A root page that was found by a search may be of any age.
     let may_be_outdated =
         database.root == RootSource::Search && database.history.reattached > 0 && !log.has_segments();
-    !database.is_complete(BucketId::Auth)
-        || last_switch.is_some_and(|switch| switch.enables)
-        || survey.last_login > last_switch.map_or(0, |switch| switch.index)
-        || survey.highest_auth_revision > store.revision().max(1)
-        || may_be_outdated
+    let is_setting_lost = !database.is_complete(BucketId::Auth);
+    let was_enabled_last = last_switch.is_some_and(|switch| switch.enables);
+    // A login needs authentication to be enabled.
+    let has_later_login = survey.last_login > last_switch.map_or(0, |switch| switch.index);
+    // A request has seen more changes to users and roles than `store` has. A new cluster is at auth revision 1.
+    let lacks_changes = survey.highest_auth_revision > store.revision().max(1);
+
+    is_setting_lost || was_enabled_last || has_later_login || lacks_changes || may_be_outdated
 }
 
 /// Enables authentication, and creates whatever is missing of the root user and role. A new root user has no password.

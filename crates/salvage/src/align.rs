@@ -1,12 +1,24 @@
 //! Matches the records in the database with the entries in the log.
 //!
-//! Neither file says which entry created which revision. But a stored put whose key and value occur in exactly one entry
+//! A *record* is one stored put or deletion, with its revision. The *consistent index* is the last entry that the database
+//! has applied. A *fingerprint* is a hash of a key and its value.
+//!
+//! Neither file says which entry created which revision. But a stored put whose fingerprint occurs in exactly one entry
 //! must come from that entry. Such a pair is an *anchor*. The consistent index and the newest revision form another.
 //!
-//! An entry creates at most one revision, so index minus revision never decreases from one anchor to the next. A pair
-//! that breaks this rule is a coincidence, such as a failed transaction that repeats an old value, and is dropped.
+//! An entry creates at most one revision, so index minus revision (the *lag*) never decreases from one anchor to the next.
+//! A pair that breaks this rule is a coincidence, such as a failed transaction that repeats an old value, and is dropped.
 //!
-//! Between two anchors, every stored put must occur in some entry. One that does not has a damaged value.
+//! The anchors then show which stored values are damaged. The first row that applies counts:
+//!
+//! | A stored put | Its value is |
+//! |---|---|
+//! | Has the fingerprint of a put in the log | Confirmed |
+//! | Has a key that was put with `ignore_value` | Unknown |
+//! | Lies between two anchors, and the log has all entries between them | Damaged |
+//! | Follows the last anchor, as does a put of the same key and length in a log that is complete from there | Damaged |
+//! | Is suspect already, and an applied entry has a put of the same key and length | Damaged |
+//! | Otherwise | Unknown |
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -63,6 +75,8 @@ pub fn align(database: &mut Database, log: &Log, survey: &Survey) -> Alignment {
     if let Some(end) = end_of_database(database) {
         candidates.retain(|anchor| anchor.agrees_with(&end));
         let agreeing = longest_chain(&candidates);
+
+        // If many anchors contradict the consistent index, believe them, and assume that later records are lost.
         contradicts_position = agreeing.len() + MAX_COINCIDENCES < anchors.len();
         if contradicts_position {
             database.history.gaps.push(Gap { first: end.revision + 1, last: OPEN_END });
@@ -108,6 +122,7 @@ fn candidates(records: &[Record], survey: &Survey) -> Vec<Anchor> {
 
 /// Returns the longest subsequence in which the lag never decreases.
 fn longest_chain(candidates: &[Anchor]) -> Vec<Anchor> {
+    // This is the usual algorithm for a longest increasing subsequence. Both lists hold positions in `candidates`.
     // `ends[n]` is the candidate with the lowest lag that ends a chain of `n + 1` anchors.
     let mut ends: Vec<usize> = Vec::new();
     let mut predecessors = Vec::with_capacity(candidates.len());
@@ -119,6 +134,7 @@ fn longest_chain(candidates: &[Anchor]) -> Vec<Anchor> {
             None => ends.push(number),
         }
     }
+
     let chain = std::iter::successors(ends.last().copied(), |number| predecessors[*number]);
     let mut chain: Vec<_> = chain.map(|number| candidates[number]).collect();
     chain.reverse();
@@ -160,8 +176,8 @@ struct Coverage<'a> {
     missing_entries: Vec<RangeInclusive<u64>>,
     /// Whether the anchors show that the log belongs to the database.
     is_confirmed: bool,
-    /// The consistent index, or `u64::MAX` if it is unknown.
-    applied: u64,
+    /// The consistent index, if it is known.
+    applied: Option<u64>,
     /// The last anchor, if the log has every entry after it.
     complete_after: Option<Anchor>,
 }
@@ -170,8 +186,9 @@ impl<'a> Coverage<'a> {
     fn new(database: &Database, log: &'a Log, anchors: &'a [Anchor]) -> Self {
         // One anchor alone may be a coincidence, and so may the start of a WAL that no record confirms.
         let is_confirmed = anchors.iter().filter(|anchor| anchor.put.is_some()).count() >= 2;
-        let applied = database.position.map_or(u64::MAX, |position| position.index);
-        let has_intact_end = is_confirmed && log.doubtful_end.is_none() && log.last().index >= applied;
+        let applied = database.position.map(|position| position.index);
+        let reaches_database = applied.is_some_and(|applied| log.last().index >= applied);
+        let has_intact_end = is_confirmed && log.doubtful_end.is_none() && reaches_database;
         let complete_after = match anchors.last() {
             Some(last) if has_intact_end && log.missing_after(last.index).is_empty() => Some(*last),
             Some(_) | None => None,
@@ -193,15 +210,17 @@ impl<'a> Coverage<'a> {
             return Value::Damaged;
         }
 
-        // Otherwise only a put of the same key and length can show the damage.
-        let Some(similar) = survey.value_lengths.get(&fingerprint(&record.key, put.value_len)) else {
+        // Otherwise only a put of the same key and length can show the damage. These are the indexes of such puts.
+        let Some(similar_puts) = survey.value_lengths.get(&fingerprint(&record.key, put.value_len)) else {
             return Value::Unknown;
         };
+
         // If the end of the tree is lost, no anchor follows its last record.
-        let are_both_after =
-            |last: Anchor| record.revision.main > last.revision && *similar.end() > last.index;
-        let explains_suspicion = record.may_be_damaged && *similar.start() <= self.applied;
-        if self.complete_after.is_some_and(are_both_after) || explains_suspicion {
+        let are_both_after_last_anchor = self
+            .complete_after
+            .is_some_and(|last| record.revision.main > last.revision && *similar_puts.end() > last.index);
+        let may_have_been_applied = self.applied.is_none_or(|applied| *similar_puts.start() <= applied);
+        if are_both_after_last_anchor || (record.may_be_damaged && may_have_been_applied) {
             Value::Damaged
         } else {
             Value::Unknown
@@ -210,9 +229,10 @@ impl<'a> Coverage<'a> {
 
     /// Returns whether the log has all entries between the anchors around `revision`.
     fn has_entry_of(&self, revision: i64) -> bool {
-        let (earlier, later) =
-            self.anchors.split_at(self.anchors.partition_point(|anchor| anchor.revision < revision));
+        let position = self.anchors.partition_point(|anchor| anchor.revision < revision);
+        let (earlier, later) = self.anchors.split_at(position);
         let Some(next) = later.first() else { return false };
+        // Another put of the same transaction is an anchor.
         if next.revision == revision && next.put.is_some() {
             return true;
         }
@@ -222,8 +242,10 @@ impl<'a> Coverage<'a> {
             None if self.log.starts_empty() => 0,
             None => return false,
         };
+
         let missing = &self.missing_entries;
         let next_missing = missing.get(missing.partition_point(|range| *range.end() <= previous_index));
-        next.index <= self.log.last().index && next_missing.is_none_or(|range| *range.start() > next.index)
+        let lacks_entry = next_missing.is_some_and(|range| *range.start() <= next.index);
+        next.index <= self.log.last().index && !lacks_entry
     }
 }

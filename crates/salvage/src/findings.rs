@@ -1,4 +1,10 @@
 //! Decides what to tell the user. Whatever could not be verified is reported as a doubt.
+//!
+//! - A *record* is one put or deletion in the database. A *gap* is a range of revisions whose records may be lost.
+//! - The [`Inference`] is the result of replaying the Raft log over the gaps. Where lost data hides the outcome of a
+//!   request, it holds a *guess*.
+//! - An *anchor* is an entry whose revision is known. The entries between two anchors are an *interval*, whose guesses
+//!   are *verified* if they create the right number of revisions.
 
 use std::ops::RangeInclusive;
 
@@ -238,6 +244,7 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
     if evidence.log.has_segments() {
         covered.extend(inference.intervals.iter().filter_map(|interval| interval.covered()));
     }
+    // These revisions are in neither file.
     let gaps = subtract(&database.history.gaps, &merge(covered));
 
     let rebuilt = subtract(&database.history.gaps, &gaps);
@@ -305,24 +312,30 @@ impl DoubtfulKeys {
         // A gap among compacted revisions cannot hide a change to a key that has survived the compaction.
         let hiding = gaps.iter().filter(|gap| gap.last > database.finished_compaction);
         let end = |gap: &Gap| if gap.last == OPEN_END { database.last_revision() } else { gap.last };
-        let hidden_until = hiding.map(end).max().unwrap_or(0).max(inference.unapplied_until);
+        let last_hiding_revision = hiding.map(end).max().unwrap_or(0);
+        // A write that is in neither file may have followed any state up to this revision.
+        let lost_writes_until = last_hiding_revision.max(inference.unapplied_until);
 
         let mut doubtful = Self::default();
         for (name, key) in &inference.keys {
             let Some(State { revision, put, origin }) = key.result else { continue };
-            let may_be_compacted = match origin {
-                Origin::Entry(from) if from.is_guess && !inference.intervals[from.interval].is_verified() => {
-                    doubtful.guessed.push(name.clone());
-                    continue;
-                }
-                Origin::Entry(_) => true,
-                Origin::Record(number) => database.history.records[number].may_be_compacted,
-            };
+            if let Origin::Entry(inferred) = origin
+                && inferred.is_guess
+                && !inference.intervals[inferred.interval].is_verified()
+            {
+                doubtful.guessed.push(name.clone());
+                continue;
+            }
 
-            // Only the log can show a deletion that was compacted together with the put.
-            let may_be_deleted =
-                may_be_compacted && (revision <= inference.unlogged_until || key.is_disputed());
-            if put.is_some() && (may_be_deleted || revision <= hidden_until) {
+            // A compaction removes a put together with its deletion, and only the log can then show that deletion.
+            let may_be_compacted = match origin {
+                Origin::Entry(_) => true,
+                Origin::Record(position) => database.history.records[position].may_be_compacted,
+            };
+            let log_confirms_it = revision > inference.unlogged_until && !key.is_disputed();
+            let may_be_deleted = may_be_compacted && !log_confirms_it;
+
+            if put.is_some() && (may_be_deleted || revision <= lost_writes_until) {
                 doubtful.stale.push(name.clone());
             }
         }

@@ -245,7 +245,8 @@ mod tests {
 
     /// Returns the entries, and the number of damaged regions.
     fn read(mut segment: Vec<u8>) -> (Vec<Entry>, usize) {
-        let (mut entries, mut regions) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut regions = 0;
         scan(&mut segment, |found| match found {
             Found::Entry { entry, .. } => entries.push(entry),
             Found::Damage(_) => regions += 1,

@@ -1,5 +1,8 @@
 //! Collects the records of the `key` bucket, and finds the revisions that are missing.
 //!
+//! A *record* is one put or deletion, stored under its revision. bbolt keeps the trees of its last two transactions. A
+//! page is *outdated* if a write to it was lost, so that it is well-formed but has earlier contents.
+//!
 //! The bucket's tree is read first, and compared with the tree of the previous transaction. Where else records are
 //! looked for (the [`Scope`]) depends on the [`Trust`] in the tree's root, and on whether the tree shows a fault:
 //!

@@ -1,6 +1,17 @@
 //! Reads one version of the `key` bucket's tree, and looks for signs that it is incomplete.
 //!
 //! A lost page write leaves a well-formed page with earlier contents. Without checksums, only the records reveal it.
+//!
+//! A *record* is one put or deletion, stored under its revision. A *compaction* up to the revision `compacted` removes
+//! all records up to it, except the newest put of each key that still exists. So these are signs of a fault:
+//!
+//! | Sign | Found by |
+//! |---|---|
+//! | A page or record is unreadable or out of order, or a page fails its checksum | [`KeyTree::read`] |
+//! | A revision after `compacted` is skipped | [`KeyTree::read`] |
+//! | A key is updated or deleted after `compacted`, but has no earlier record | [`lacks_earlier_version`] |
+//! | A record up to `compacted` is there, although the previous transaction had already removed it | [`KeyTree::compare`] |
+//! | A key's newest record in the previous transaction is gone, and no compaction explains that | [`KeyTree::compare`] |
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -18,6 +29,7 @@ pub struct KeyTree {
     pub records: Vec<Record>,
     /// The neighbouring revisions between which records may be missing.
     pub holes: BTreeSet<(Revision, Revision)>,
+    /// The leaves of which every record is readable.
     pub complete_pages: BTreeSet<PageId>,
     pub damaged_pages: BTreeSet<PageId>,
     /// Whether the tree is known to lack records, or to contain an outdated page.
@@ -38,10 +50,11 @@ impl KeyTree {
         failing_checksums: &BTreeSet<PageId>,
     ) -> Self {
         let mut tree = Self::default();
+        // Whether something was unreadable since the last sound record.
         let mut is_in_hole = false;
 
         pages.walk(root, |leaf| {
-            let first = tree.records.len();
+            let first_of_leaf = tree.records.len();
             for record in parse_all(leaf) {
                 let last = tree.last();
                 let Some(record) = record.filter(|record| record.revision > last) else {
@@ -50,8 +63,10 @@ impl KeyTree {
                     continue;
                 };
 
-                let skips_revisions = record.revision.main > compacted
-                    && !follows(last.max(Revision::new(compacted, 0)), record.revision);
+                // The first record after the compaction must follow the compaction's revision.
+                let predecessor = last.max(Revision::new(compacted, 0));
+                let skips_revisions =
+                    record.revision.main > compacted && !follows(predecessor, record.revision);
                 if is_in_hole || skips_revisions {
                     tree.holes.insert((last, record.revision));
                 }
@@ -62,7 +77,7 @@ impl KeyTree {
             let is_damaged = tree.damaged_pages.contains(&leaf.id);
             if is_damaged || leaf.is_under_damaged_branch {
                 // The page may be from before a compaction.
-                for record in &mut tree.records[first..] {
+                for record in &mut tree.records[first_of_leaf..] {
                     record.may_be_compacted = record.revision.main <= compacted;
                 }
             }
@@ -135,7 +150,9 @@ impl KeyTree {
 
         newest_by_key(&previous.records).into_iter().any(|(key, earlier)| match newest.get(key) {
             Some(record) => record.revision < earlier.revision,
+            // No compaction has reached the record.
             None if earlier.revision.main > compacted => true,
+            // A compaction removes a deletion, but keeps the last put of a key that exists.
             None => earlier.put.is_some() && !may_hide_deletions,
         })
     }
@@ -159,7 +176,8 @@ pub fn lacks_earlier_version(records: &[Record], compacted: i64) -> bool {
     let mut seen = HashSet::new();
     for record in records.iter().filter(|record| !record.key.is_empty()) {
         let is_first = seen.insert(&record.key);
-        if is_first && record.revision.main > compacted && record.put.is_none_or(|put| put.version > 1) {
+        let needs_existing_key = record.put.is_none_or(|put| put.version > 1);
+        if is_first && record.revision.main > compacted && needs_existing_key {
             return true;
         }
     }

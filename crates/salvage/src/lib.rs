@@ -42,6 +42,7 @@ mod reader;
 mod records;
 mod report;
 mod requests;
+mod runs;
 mod search;
 mod source;
 

@@ -149,7 +149,8 @@ impl<'a> Pages<'a> {
     /// checksums. The pages under a contradicting page cannot be verified.
     pub fn failing_checksums(&self) -> BTreeSet<PageId> {
         let mut waiting: Vec<Link> = self.newest_root().into_iter().collect();
-        let (mut seen, mut failing) = (HashSet::new(), BTreeSet::new());
+        let mut seen = HashSet::new();
+        let mut failing = BTreeSet::new();
         while let Some(link) = waiting.pop() {
             if link.checksum.is_none() || !seen.insert(link.id) {
                 continue;
@@ -291,7 +292,9 @@ impl Extent<'_> {
 }
 
 /// Returns the indexes of the elements that are in order, within the bounds and clear of each other. `None` stands for
-/// the others.
+/// the others. `extent` locates the element with an index, if its header is readable.
+///
+/// A page has its header, then the headers of its elements, and then their keys and values in ascending order.
 fn valid_elements<'a>(
     page: Page<'a>,
     bounds: &Bounds,
@@ -303,7 +306,8 @@ fn valid_elements<'a>(
 
     for index in 0..page.count() {
         let fits = |element: &Extent<'a>| previous.precedes(element) && bounds.contains(element.key);
-        // One element whose key or length has grown must not displace all that follow it.
+        // One element whose key or length has grown must not displace all that follow it. So it must also end before
+        // the next element, if that one is plausible: it fits too, and its key is not zeroed.
         let next = extent(index + 1).filter(|next| fits(next) && next.key.iter().any(|byte| *byte != 0));
         match extent(index) {
             Some(own) if fits(&own) && next.is_none_or(|next| own.precedes(&next)) => {

@@ -1,4 +1,19 @@
 //! Decides whether a request was accepted, and which branches of a transaction ran. Each answer says whether it is a guess.
+//!
+//! Salvage replays the Raft log on a [`Model`] of a store that has lost data. The functions here repeat etcd's checks on
+//! that model. Where a check depends on something unknown, they *guess* that it passed, because clients mostly send
+//! requests that succeed.
+//!
+//! - A key's state is *certain* if it rests on no unconfirmed guess, and no lost write can have followed it.
+//! - A *fingerprint* is a hash of a key and its value. The values themselves are not in memory.
+//!
+//! A comparison in a transaction is decided like this:
+//!
+//! | In the model, the key | Its state is certain | Its state is uncertain |
+//! |---|---|---|
+//! | Is missing | As in etcd | Guess that it holds |
+//! | Exists, and the model can order the two values | The result | The result, as a guess |
+//! | Exists, and the model cannot | Guess that it holds | Guess that it holds |
 
 use std::cmp::Ordering;
 
@@ -52,10 +67,19 @@ pub(super) struct Path<'r> {
     pub(super) operations: Vec<&'r Op>,
     /// Whether the choice of any branch is a guess.
     pub(super) is_guess: bool,
-    /// Whether the number of revisions cannot confirm such a guess.
+    /// Whether such a guess cannot be confirmed later, by counting the revisions that were created.
     pub(super) has_guessed_branch: bool,
-    /// The highest revision that a compared key is known to have had.
-    pub(super) floor: i64,
+    /// The highest revision in a comparison `mod_revision == revision` that held, or 0. The entry's own is higher.
+    pub(super) compared_revision: i64,
+}
+
+/// Which numbers of an existing key are the true ones.
+struct Precision {
+    has_exact_revision: bool,
+    /// Covers the version and the creation revision.
+    has_exact_version: bool,
+    /// A revision that certainly precedes the key's last change.
+    earlier_revision: i64,
 }
 
 impl Model<'_> {
@@ -65,10 +89,15 @@ impl Model<'_> {
         let lacks_space = is_active(AlarmType::Nospace) && apply::quota::cost(request) > 0;
         if is_active(AlarmType::Corrupt) || lacks_space {
             // The entry that cleared the alarm may be missing.
-            return Verdict { holds: false, is_guess: self.unlogged_until > 0 };
+            return Verdict { holds: false, is_guess: !self.has_seen_all_entries() };
         }
 
         if self.is_auth_enabled { self.permits(request, operations) } else { Verdict::TRUE }
+    }
+
+    /// Returns whether the log has had every entry so far, from the cluster's first one.
+    fn has_seen_all_entries(&self) -> bool {
+        self.unlogged_until == 0
     }
 
     /// Returns whether the user who sent a request has the permissions for it.
@@ -111,11 +140,15 @@ impl Model<'_> {
     }
 
     fn has_lease(&self, id: i64) -> Verdict {
-        match self.leases.get(&id) {
-            _ if id == 0 => Verdict::TRUE,
+        // A put without a lease has the ID 0.
+        if id == 0 {
+            return Verdict::TRUE;
+        }
+
+        match self.lease_exists.get(&id) {
             Some(exists) => Verdict { holds: *exists, is_guess: false },
             // A complete log would have the grant.
-            None if self.unlogged_until == 0 => Verdict::FALSE,
+            None if self.has_seen_all_entries() => Verdict::FALSE,
             None => Verdict::guess(true),
         }
     }
@@ -128,7 +161,7 @@ impl Model<'_> {
 
         let state = self.current(&put.key);
         let exists = state.is_some_and(|state| state.put.is_some());
-        if self.is_sure(state) {
+        if self.is_certain(state) {
             return Verdict { holds: exists, is_guess: false };
         }
         // A put that keeps an unknown value cannot be followed.
@@ -136,12 +169,13 @@ impl Model<'_> {
     }
 
     /// Selects the branches of transactions. `known_put` is the fingerprint of a put that was executed.
-    pub(super) fn choose_path<'r>(
-        &self,
-        operations: &'r [RequestOp],
-        known_put: Option<u64>,
-        path: &mut Path<'r>,
-    ) {
+    pub(super) fn choose_path<'r>(&self, operations: &'r [RequestOp], known_put: Option<u64>) -> Path<'r> {
+        let mut path = Path::default();
+        self.extend_path(operations, known_put, &mut path);
+        path
+    }
+
+    fn extend_path<'r>(&self, operations: &'r [RequestOp], known_put: Option<u64>, path: &mut Path<'r>) {
         for operation in operations.iter().filter_map(|operation| operation.request.as_ref()) {
             let Op::RequestTxn(txn) = operation else {
                 path.operations.push(operation);
@@ -159,10 +193,12 @@ impl Model<'_> {
             }
 
             if verdict.holds {
-                path.floor = txn.compare.iter().filter_map(expected_mod_revision).fold(path.floor, i64::max);
-                self.choose_path(&txn.success, known_put, path);
+                for revision in txn.compare.iter().filter_map(expected_mod_revision) {
+                    path.compared_revision = path.compared_revision.max(revision);
+                }
+                self.extend_path(&txn.success, known_put, path);
             } else {
-                self.choose_path(&txn.failure, known_put, path);
+                self.extend_path(&txn.failure, known_put, path);
             }
         }
     }
@@ -199,21 +235,19 @@ impl Model<'_> {
 
     /// Evaluates a comparison for one key in `state`.
     fn satisfies(&self, compare: &Compare, key: &[u8], state: Option<State>) -> Verdict {
-        let (Ok(target), Ok(operator)) =
-            (CompareTarget::try_from(compare.target), CompareResult::try_from(compare.result))
-        else {
-            return Verdict::guess(true);
-        };
-        let is_sure = self.is_sure(state);
+        let Ok(target) = CompareTarget::try_from(compare.target) else { return Verdict::guess(true) };
+        let Ok(operator) = CompareResult::try_from(compare.result) else { return Verdict::guess(true) };
+        let is_certain = self.is_certain(state);
         let wanted = wanted_number(target, compare);
 
         // How the key's field relates to the wanted value, or `None` if the model cannot tell.
         let ordering = match state {
             Some(State { put: Some(put), .. }) if target == CompareTarget::Value => {
-                order_values(compare, operator, key, &put, is_sure)
+                order_values(compare, operator, key, &put, is_certain)
             }
             Some(state @ State { put: Some(put), .. }) => self.order_numbers(target, wanted, state, &put),
-            _ if !is_sure => None,
+            // The key is missing in the model, but a lost write may have created it.
+            _ if !is_certain => None,
             // For a missing key, every comparison of the value fails, and all numbers are 0.
             _ if target == CompareTarget::Value => return Verdict::FALSE,
             _ => Some(0.cmp(&wanted)),
@@ -226,29 +260,34 @@ impl Model<'_> {
             CompareResult::Greater => ordering.is_gt(),
             CompareResult::Less => ordering.is_lt(),
         };
-        Verdict { holds, is_guess: !is_sure }
+        Verdict { holds, is_guess: !is_certain }
     }
 
-    /// Compares a numeric field of an existing key with `wanted`.
+    /// Compares a numeric field of an existing key with `wanted`. Returns `None` if the true field is unknown.
     fn order_numbers(&self, target: CompareTarget, wanted: i64, state: State, put: &Put) -> Option<Ordering> {
-        let (has_exact_revision, has_exact_version, floor) = match state.origin {
-            Origin::Record(_) => (true, true, state.revision - 1),
-            Origin::Entry(from) => (
-                from.has_exact_revision || self.is_settled(from.interval),
-                from.has_exact_version,
-                from.floor,
-            ),
+        // A record from the database has the true numbers. Those from replaying an entry may be estimates.
+        let known = match state.origin {
+            Origin::Record(_) => Precision {
+                has_exact_revision: true,
+                has_exact_version: true,
+                earlier_revision: state.revision - 1,
+            },
+            Origin::Entry(inferred) => Precision {
+                has_exact_revision: inferred.has_exact_revision || self.is_settled(inferred.interval),
+                has_exact_version: inferred.has_exact_version,
+                earlier_revision: inferred.earlier_revision,
+            },
         };
 
         match target {
             CompareTarget::Lease => Some(put.lease.cmp(&wanted)),
             // The revisions and the version of an existing key are positive.
             _ if wanted <= 0 => Some(Ordering::Greater),
-            CompareTarget::Mod if wanted <= floor => Some(Ordering::Greater),
-            _ if !self.is_sure(Some(state)) => None,
-            CompareTarget::Mod if has_exact_revision => Some(state.revision.cmp(&wanted)),
-            CompareTarget::Version if has_exact_version => Some(put.version.cmp(&wanted)),
-            CompareTarget::Create if has_exact_version => Some(put.create_revision.cmp(&wanted)),
+            CompareTarget::Mod if wanted <= known.earlier_revision => Some(Ordering::Greater),
+            _ if !self.is_certain(Some(state)) => None,
+            CompareTarget::Mod if known.has_exact_revision => Some(state.revision.cmp(&wanted)),
+            CompareTarget::Version if known.has_exact_version => Some(put.version.cmp(&wanted)),
+            CompareTarget::Create if known.has_exact_version => Some(put.create_revision.cmp(&wanted)),
             _ => None,
         }
     }
@@ -272,7 +311,7 @@ fn order_values(
     operator: CompareResult,
     key: &[u8],
     put: &Put,
-    is_sure: bool,
+    is_certain: bool,
 ) -> Option<Ordering> {
     let wanted = match &compare.target_union {
         Some(TargetUnion::Value(value)) => &value[..],
@@ -284,7 +323,7 @@ fn order_values(
 
     match operator {
         // A lost write may have stored the wanted value.
-        CompareResult::Equal if !is_sure => None,
+        CompareResult::Equal if !is_certain => None,
         // Either direction gives the same result.
         CompareResult::Equal | CompareResult::NotEqual => Some(Ordering::Less),
         CompareResult::Greater | CompareResult::Less => None,

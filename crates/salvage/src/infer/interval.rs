@@ -1,4 +1,7 @@
 //! Counts the guesses between two anchors, and decides whether the anchors confirm them.
+//!
+//! An *anchor* is an entry of the Raft log whose revision is known. Where lost data hides whether an entry between two
+//! anchors has written, salvage *guesses*. Each write creates one revision, so the anchors show how many there were.
 
 use crate::records::Gap;
 
@@ -7,10 +10,11 @@ use crate::records::Gap;
 pub struct Interval {
     /// The revision before the first entry. It is an estimate unless `is_anchored`.
     pub after: i64,
-    /// The revision of the closing anchor, or `OPEN_END`.
+    /// The revision of the closing anchor, or `OPEN_END` while there is none.
     pub until: i64,
+    /// Whether the interval starts at an anchor or at the cluster's first entry.
     pub(super) is_anchored: bool,
-    pub(super) has_hole: bool,
+    pub(super) has_missing_entries: bool,
     /// The number of revisions that rest on a guess.
     pub(super) guessed_writes: i64,
     /// Whether an entry was guessed to create no revision.
@@ -20,20 +24,29 @@ pub struct Interval {
     /// Whether a stored record followed a guessed write, although no entry had changed its key in that revision. The
     /// guess may have taken the revision of a later entry, which then seems to do nothing.
     pub(super) has_unexplained_record: bool,
-    /// How many more revisions the model created than the closing anchor allows.
+    /// How many more revisions the model created than the closing anchor allows. `None` while the interval is open.
     pub(super) surplus: Option<i64>,
     /// Whether the result depends on this interval.
     pub is_used: bool,
 }
 
 impl Interval {
+    /// Counts an entry that was guessed to have written, or not to.
+    pub(super) fn count_guess(&mut self, has_written: bool) {
+        if has_written {
+            self.guessed_writes += 1;
+        } else {
+            self.has_guessed_refusal = true;
+        }
+    }
+
     pub(super) fn has_guess(&self) -> bool {
         self.guessed_writes > 0 || self.has_guessed_refusal || self.has_guessed_branch
     }
 
     /// Returns whether the log lacks entries here, or the model created fewer revisions than the closing anchor shows.
     pub(super) fn lacks_writes(&self) -> bool {
-        self.has_hole || self.surplus.is_some_and(|surplus| surplus < 0)
+        self.has_missing_entries || self.surplus.is_some_and(|surplus| surplus < 0)
     }
 
     /// Returns whether the outcome of every entry is certain.

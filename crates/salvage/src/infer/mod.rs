@@ -1,33 +1,41 @@
 //! Determines the last state of every key from incomplete records and an incomplete log.
 //!
 //! A member's state machine needs the exact state before an entry. After a loss that state is not available: a
-//! transaction that compares a lost key would fail, and every later revision would be off by one. This module follows the
-//! log with a simpler model that tracks which keys are uncertain. It merges the surviving records in revision order, and
-//! resets its revision at each [`Anchor`].
+//! transaction that compares a lost key would fail, and every later revision would be off by one. So this module follows
+//! the Raft log with a simpler [`Model`] that tracks what is uncertain. It is a heuristic, and its result is never
+//! reported as complete.
 //!
-//! - If a condition depends on something unknown, the model guesses that it held, because clients mostly send requests
-//!   that succeed. The entries between two anchors form an [`Interval`]. Its guesses are verified if they create exactly as
-//!   many revisions as lie between the anchors. All other guesses are reported.
-//! - Where the database is complete, it overrides the model. So each key has two states: `current`, against which
-//!   conditions are evaluated, and `result`, which an entry changes only if its record would have been in a gap.
+//! - A *record* is one surviving put or deletion in the database. A *gap* is a range of revisions whose records may be lost.
+//! - If a condition depends on something unknown, the model *guesses* that it held, because clients mostly send requests
+//!   that succeed.
+//! - An [`Anchor`] is an entry whose revision is known, for example because a record holds its put.
+//! - The entries between two anchors form an [`Interval`]. Its guesses are *verified* if they create exactly as many
+//!   revisions as lie between the anchors. All other guesses are reported.
 //!
-//! The model is a heuristic, so its result is never reported as complete.
+//! | Module | Step |
+//! |---|---|
+//! | `before_log` | Sets the model up for the first entry |
+//! | `follow` | Passes the entries, anchors and records in order |
+//! | `writes` | Decides whether one request was executed, with the help of `conditions` |
+//! | `key_changes` | Executes it |
+//! | `interval` | Verifies the guesses |
 
+mod before_log;
 mod conditions;
+mod follow;
 mod interval;
+mod key_changes;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
 use auth::AuthStore;
-use backend::{BucketId, schema};
 use bytes::Bytes;
 use types::KeyRange;
 
 use crate::align::Anchor;
-use crate::records::{OPEN_END, Put, Record};
-use crate::requests;
+use crate::records::{OPEN_END, Put};
 use crate::{Error, Evidence};
 use interval::Interval;
 
@@ -45,6 +53,7 @@ pub struct State {
 pub enum Origin {
     /// From the record with this position in the history.
     Record(usize),
+    /// From executing an entry of the log.
     Entry(Inferred),
 }
 
@@ -55,17 +64,21 @@ pub struct Inferred {
     pub interval: usize,
     /// Whether the change depends on a guess.
     pub is_guess: bool,
+    /// Whether [`State::revision`] is the true one.
     has_exact_revision: bool,
     /// Whether the key's version and its creation revision are the true ones.
     has_exact_version: bool,
-    /// The true revision is greater than this.
-    floor: i64,
+    /// A revision that certainly precedes the true one, or 0.
+    earlier_revision: i64,
 }
 
-/// The two states of a key. See the module documentation.
+/// The two states of a key. A record sets both. Either is `None` until something is known about it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Key {
+    /// The state after every entry so far, against which conditions are evaluated.
     current: Option<State>,
+    /// The state for the new database. Records are more reliable than the model, so entries change this state only
+    /// where records may be lost.
     pub result: Option<State>,
 }
 
@@ -93,76 +106,15 @@ pub struct Inference {
 
 /// Follows the whole log. `auth` holds the users and roles after its last entry.
 pub fn infer(evidence: &Evidence, auth: &AuthStore) -> Result<Inference, Error> {
-    let mut model = Model::new(evidence, auth, revision_before_log(evidence, auth)?);
+    let mut model = Model::new(evidence, auth, before_log::revision(evidence, auth)?);
     model.follow(|_| false)?;
     Ok(model.finish())
 }
 
-/// Returns the revision of the store before the first entry of the log. It is an estimate unless the log starts empty.
-fn revision_before_log(evidence: &Evidence, auth: &AuthStore) -> Result<i64, Error> {
-    let Evidence { database, log, survey, anchors, .. } = evidence;
-    if log.starts_empty() {
-        return Ok(1);
-    }
-    let Some(anchor) = anchors.first() else { return Ok(database.last_revision()) };
-
-    // Assume that every write up to the first anchor created a revision, and correct that by a trial run.
-    let writes = survey.writes.partition_point(|index| *index <= anchor.index);
-    let estimate = (anchor.revision - writes as i64).max(1);
-    let mut trial = Model::new(evidence, auth, estimate);
-    trial.follow(|model| model.intervals.len() > 1)?;
-    Ok((estimate - trial.intervals[0].surplus.unwrap_or(0)).max(1))
-}
-
-/// What the model can know about the store before the first entry of the log.
-struct Prehistory {
-    uncertain_until: i64,
-    knows_all_keys: bool,
-    unlogged_until: i64,
-}
-
-impl Prehistory {
-    fn before(start: i64, evidence: &Evidence) -> Self {
-        let Evidence { database, log, anchors, .. } = evidence;
-        if log.starts_empty() {
-            return Self { uncertain_until: 0, knows_all_keys: true, unlogged_until: 0 };
-        }
-        if anchors.is_empty() {
-            return Self { uncertain_until: start, knows_all_keys: false, unlogged_until: start };
-        }
-
-        let gaps: Vec<_> = database.history.gaps.iter().filter(|gap| gap.first <= start).collect();
-        // A gap among compacted revisions hides keys, but no change to a key that has survived.
-        let hiding = gaps.iter().filter(|gap| gap.last > database.finished_compaction);
-        Self {
-            uncertain_until: hiding.map(|gap| gap.last.min(start)).max().unwrap_or(0),
-            knows_all_keys: gaps.is_empty() && database.compacted <= start,
-            unlogged_until: start,
-        }
-    }
-}
-
-/// Returns whether each known lease exists before the first entry of the log.
-fn leases_before_log(evidence: &Evidence) -> HashMap<i64, bool> {
-    let stored = crate::output::stored_leases(&evidence.database);
-    let mut leases: HashMap<_, _> = stored.map(|lease| (lease.id.0, true)).collect();
-
-    // The first entry about a lease decides: the lease existed if that entry revokes it.
-    for change in evidence.survey.leases.iter().rev() {
-        leases.insert(change.id, change.granted_ttl.is_none());
-    }
-    leases
-}
-
-/// Returns the stored alarms that no entry of the log raises.
-fn alarms_before_log(evidence: &Evidence) -> HashSet<(u64, i32)> {
-    let stored = evidence.database.rows(BucketId::Alarm).filter_map(|(key, _)| schema::parse_alarm_key(key));
-    let stored = stored.map(|(member, kind)| (member.0, kind));
-    stored.filter(|alarm| !evidence.survey.raised_alarms.contains(alarm)).collect()
-}
-
+/// The store, as far as the entries and records so far show it.
 struct Model<'a> {
     evidence: &'a Evidence,
+    /// The users and roles after the last entry of the log.
     auth: &'a AuthStore,
     keys: BTreeMap<Bytes, Key>,
     /// The keys that exist or may exist. Without this, each range deletion would visit all keys deleted before it.
@@ -170,16 +122,17 @@ struct Model<'a> {
     /// The keys that have been attached to each lease at some time.
     attached: HashMap<i64, BTreeSet<Bytes>>,
     /// Whether a lease exists, if the log or the database tells.
-    leases: HashMap<i64, bool>,
+    lease_exists: HashMap<i64, bool>,
     /// The active alarms, as member and type.
     alarms: HashSet<(u64, i32)>,
     is_auth_enabled: bool,
+    /// The revision of the store, as the model counts it. See [`Model::knows_revision`].
     revision: i64,
     /// The last entry that was followed.
     index: u64,
-    /// The positions of the first stored record and the first anchor that have not been passed.
-    next_record: usize,
-    next_anchor: usize,
+    /// How many of the database's records have been merged into `keys`.
+    records_merged: usize,
+    anchors_passed: usize,
     /// One for each anchor that has been passed, and the open one.
     intervals: Vec<Interval>,
     /// Changes up to this revision may have been missed, so older states may be outdated.
@@ -193,14 +146,11 @@ struct Model<'a> {
 }
 
 impl<'a> Model<'a> {
+    /// Returns the model before the first entry of the log, when the store was at the revision `start`.
     fn new(evidence: &'a Evidence, auth: &'a AuthStore, start: i64) -> Self {
-        let Evidence { log, survey, .. } = evidence;
-        let Prehistory { uncertain_until, knows_all_keys, unlogged_until } =
-            Prehistory::before(start, evidence);
-        let is_auth_enabled = match survey.auth_switches.first() {
-            Some(first) => !first.enables,
-            None => auth.is_enabled(),
-        };
+        let log = &evidence.log;
+        let before_log::Knowledge { uncertain_until, unlogged_until, knows_all_keys } =
+            before_log::knowledge(evidence, start);
         let first_interval = Interval {
             after: start,
             until: OPEN_END,
@@ -214,13 +164,13 @@ impl<'a> Model<'a> {
             keys: BTreeMap::new(),
             undeleted: BTreeSet::new(),
             attached: HashMap::new(),
-            leases: leases_before_log(evidence),
-            alarms: alarms_before_log(evidence),
-            is_auth_enabled,
+            lease_exists: before_log::leases(evidence),
+            alarms: before_log::alarms(evidence),
+            is_auth_enabled: before_log::is_auth_enabled(evidence, auth),
             revision: start,
             index: log.indexes().next().map_or(0, |first| first - 1),
-            next_record: 0,
-            next_anchor: 0,
+            records_merged: 0,
+            anchors_passed: 0,
             intervals: vec![first_interval],
             uncertain_until,
             knows_all_keys,
@@ -228,7 +178,7 @@ impl<'a> Model<'a> {
             unapplied_until: 0,
             rebuilt_entries: 0,
         };
-        model.absorb(start);
+        model.merge_records_until(start);
         model
     }
 
@@ -241,150 +191,27 @@ impl<'a> Model<'a> {
         self.intervals.last_mut().expect("a model starts with an interval")
     }
 
+    fn open_interval_position(&self) -> usize {
+        self.intervals.len() - 1
+    }
+
     /// Returns the anchor that will close the open interval.
-    fn anchor(&self) -> Option<Anchor> {
-        self.evidence.anchors.get(self.next_anchor).copied()
+    fn next_anchor(&self) -> Option<Anchor> {
+        self.evidence.anchors.get(self.anchors_passed).copied()
     }
 
-    /// Returns whether `revision` is the true revision of the store.
-    fn is_exact(&self) -> bool {
+    /// Returns whether `self.revision` is the true one: since the last anchor, no entry was missing or guessed.
+    fn knows_revision(&self) -> bool {
         let interval = self.interval();
-        interval.is_anchored && !interval.has_hole && !interval.has_guess()
+        interval.is_anchored && !interval.has_missing_entries && !interval.has_guess()
     }
 
-    /// Follows the entries of the log, until its end or until `is_done`.
-    fn follow(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Error> {
-        let log = &self.evidence.log;
-        for index in log.indexes() {
-            self.advance_to(index - 1);
-            if is_done(self) {
-                return Ok(());
-            }
-            self.follow_entry(index)?;
-        }
-
-        self.advance_to(log.commit.max(self.evidence.database.applied()).max(self.index));
-        Ok(())
+    /// Returns the revision that the next write creates.
+    fn next_revision(&self) -> i64 {
+        self.revision + 1
     }
 
-    fn follow_entry(&mut self, index: u64) -> Result<(), Error> {
-        assert_eq!(index, self.index + 1, "missing entries must have been noted");
-        let anchor = self.anchor().filter(|anchor| anchor.index == index && anchor.put.is_some());
-        if let Some(anchor) = anchor {
-            self.close_interval(anchor, anchor.revision - 1);
-        }
-
-        self.index = index;
-        if let Some(request) = requests::request(&self.evidence.log.entry(index)?) {
-            self.apply(&request, anchor);
-        }
-        if let Some(anchor) = anchor {
-            self.revision = anchor.revision;
-        }
-
-        // Guesses may have raised the revision too far, so leave the records from the next anchor's entry on.
-        let limit = match self.anchor() {
-            Some(Anchor { revision, put: Some(_), .. }) => revision - 1,
-            Some(Anchor { revision, put: None, .. }) => revision,
-            None => OPEN_END,
-        };
-        self.absorb(self.revision.min(limit));
-        Ok(())
-    }
-
-    /// Passes the anchors up to the entry `index`, and notes the entries up to it that the log lacks.
-    fn advance_to(&mut self, index: u64) {
-        while let Some(anchor) = self.anchor().filter(|anchor| anchor.index <= index) {
-            self.skip_to(anchor.index);
-            self.close_interval(anchor, anchor.revision);
-        }
-        self.skip_to(index);
-    }
-
-    /// Treats the entries after the last followed one and up to `index` as lost.
-    fn skip_to(&mut self, index: u64) {
-        if index <= self.index {
-            return;
-        }
-
-        self.index = index;
-        self.interval_mut().has_hole = true;
-        self.note_missed_writes(self.revision);
-        if index > self.evidence.database.applied() {
-            self.unapplied_until = self.revision;
-            // Leave a revision for the lost entries, so that earlier and later states can be told apart.
-            self.revision += 1;
-        }
-    }
-
-    /// Notes that the model may have missed writes to any key up to `revision`.
-    fn note_missed_writes(&mut self, revision: i64) {
-        self.uncertain_until = revision;
-        self.unlogged_until = revision;
-        self.knows_all_keys = false;
-    }
-
-    /// Ends the current interval at an anchor, before which the store was at `revision`.
-    fn close_interval(&mut self, anchor: Anchor, revision: i64) {
-        assert_eq!(self.anchor(), Some(anchor), "anchors must be passed in order");
-        let is_consistent_index = anchor.put.is_none();
-        let surplus = self.revision - revision;
-        // If the log certainly created more revisions than the database holds, the database's last pages are outdated.
-        let is_anchor_outdated = is_consistent_index && self.is_exact() && surplus > 0;
-
-        let interval = self.interval_mut();
-        interval.until = anchor.revision;
-        interval.surplus = Some(surplus);
-        if interval.lacks_writes() {
-            self.note_missed_writes(revision);
-        }
-
-        self.absorb(revision);
-        if !is_anchor_outdated {
-            self.revision = revision;
-        }
-
-        self.next_anchor += 1;
-        let after = self.revision.max(anchor.revision);
-        self.intervals.push(Interval { after, until: OPEN_END, is_anchored: true, ..Interval::default() });
-
-        // The log starts after the database ends, so the entries in between are lost.
-        if is_consistent_index && anchor.index < self.index {
-            let before_log = self.index;
-            self.index = anchor.index;
-            self.skip_to(before_log);
-        }
-    }
-
-    /// Takes over the stored records up to `revision`.
-    fn absorb(&mut self, revision: i64) {
-        let records = &self.evidence.database.history.records;
-        while let Some(record) = records.get(self.next_record)
-            && record.revision.main <= revision
-        {
-            // The record by which a restore raises the revision has no key.
-            if !record.key.is_empty() {
-                self.absorb_record(record, Origin::Record(self.next_record));
-            }
-            self.next_record += 1;
-        }
-    }
-
-    fn absorb_record(&mut self, record: &Record, origin: Origin) {
-        let revision = record.revision.main;
-        let is_unexplained = self.current(&record.key).is_none_or(|known| known.revision < revision);
-        if is_unexplained && self.interval().guessed_writes > 0 {
-            self.interval_mut().has_unexplained_record = true;
-        }
-
-        match record.put {
-            Some(put) => self.note_put(&record.key, put.lease),
-            None => drop(self.undeleted.remove(&record.key)),
-        }
-        let state = Some(State { revision, put: record.put, origin });
-        self.keys.insert(record.key.clone(), Key { current: state, result: state });
-    }
-
+    /// Adds a key that was put to `undeleted` and `attached`. A `lease` of 0 is none.
     fn note_put(&mut self, key: &Bytes, lease: i64) {
         self.undeleted.insert(key.clone());
         if lease != 0 {
@@ -393,8 +220,12 @@ impl<'a> Model<'a> {
     }
 
     fn finish(mut self) -> Inference {
-        self.absorb(OPEN_END);
-        assert_eq!(self.next_record, self.evidence.database.history.records.len(), "every record must count");
+        self.merge_records_until(OPEN_END);
+        assert_eq!(
+            self.records_merged,
+            self.evidence.database.history.records.len(),
+            "every record must count"
+        );
 
         let newest = self.evidence.database.last_revision();
         let Self { keys, intervals, revision, unlogged_until, unapplied_until, rebuilt_entries, .. } = self;
@@ -412,14 +243,18 @@ impl<'a> Model<'a> {
         self.keys.get(key)?.current
     }
 
-    /// Returns whether the key is known to be in this state.
-    fn is_sure(&self, state: Option<State>) -> bool {
+    /// Returns whether a key is known to be in `state`. `None` is the state of a key that the model has never seen.
+    fn is_certain(&self, state: Option<State>) -> bool {
         let Some(state) = state else { return self.knows_all_keys };
-        state.revision > self.uncertain_until
-            && match state.origin {
-                Origin::Record(number) => !self.evidence.database.history.records[number].may_be_compacted,
-                Origin::Entry(inferred) => !inferred.is_guess || self.is_settled(inferred.interval),
-            }
+        if state.revision <= self.uncertain_until {
+            return false;
+        }
+
+        match state.origin {
+            // A compaction may have removed the record together with a later deletion of its key.
+            Origin::Record(position) => !self.evidence.database.history.records[position].may_be_compacted,
+            Origin::Entry(inferred) => !inferred.is_guess || self.is_settled(inferred.interval),
+        }
     }
 
     /// Returns whether an interval has ended, and the revisions that the model assigned in it are the true ones.

@@ -52,7 +52,7 @@ pub struct Log {
     /// Whether a region was skipped since the last entry.
     is_after_damage: bool,
     /// The index of the last entry before the first damaged region, if there is such a region.
-    intact_until: Option<u64>,
+    last_before_damage: Option<u64>,
 }
 
 /// The damage that was found in the segments, in words for the report.
@@ -157,13 +157,15 @@ impl Log {
         end < bytes.len()
     }
 
+    /// Notes that unreadable records follow those that were read so far.
     fn skip_damage(&mut self) {
         self.is_after_damage = true;
-        self.intact_until = self.intact_until.or(Some(self.last().index));
+        self.last_before_damage = self.last_before_damage.or(Some(self.last().index));
         // The snapshot record of a restore precedes the first election, and may have been in this region.
         self.may_be_restored |= self.last().term <= 1;
     }
 
+    /// Adds an entry, which replaces those at its index and after it.
     fn add(&mut self, new: LogPosition, stored: Stored) {
         if !(1..MAX_INDEX).contains(&new.index) {
             return self.skip_damage();
@@ -177,6 +179,7 @@ impl Log {
             self.entries.pop_last();
         }
 
+        // The term has changed within the damaged region, so a new leader may have overwritten uncommitted entries there.
         let last = self.last();
         if self.is_after_damage && last.term != new.term && last.index > self.commit {
             self.maybe_replaced.push(self.commit + 1..=last.index);
@@ -233,6 +236,8 @@ impl Log {
         assert!(self.commit <= MAX_INDEX, "every source of the commit index must limit it");
         let mut next = applied.saturating_add(1);
         let mut missing = Vec::new();
+
+        // The index after the commit index acts as one more entry, which reveals those that are missing at the end.
         for index in self.entries.range(next..).map(|(index, _)| *index).chain([self.commit + 1]) {
             if index > next {
                 missing.push(next..=index - 1);
