@@ -24,7 +24,8 @@ pub enum Marker {
     /// The WAL cannot be trusted: a repair is replacing it, or the operator has asked for a peer's copy. The member must
     /// not start before it is repaired.
     LostEntries,
-    /// The member's hash differs from that of these members, which are a quorum. It starts quarantined.
+    /// The member's hash differs from that of these members, which are a quorum. It starts quarantined. The list is
+    /// empty if its record was lost.
     WrongHash(Vec<MemberId>),
 }
 
@@ -42,8 +43,12 @@ impl Marker {
             return None;
         }
 
-        let marker = small_file::read_text(disk, &path, MAX_BYTES).and_then(|text| Self::parse(&text));
-        Some(marker.unwrap_or(Self::LostEntries))
+        Some(Self::read(disk, &path).unwrap_or(Self::LostEntries))
+    }
+
+    /// Returns `None` if the file cannot be read or understood.
+    fn read(disk: &dyn Disk, path: &Path) -> Option<Self> {
+        Self::parse(&small_file::read_text(disk, path, MAX_BYTES)?)
     }
 
     /// Returns whether a quorum's hash differs from the member's, even if the member has also lost entries since.
@@ -81,7 +86,12 @@ impl Marker {
             return Self::remove(disk, member_dir);
         }
 
-        disk.rename(&member_dir.join(EARLIER_NAME), &Self::path(member_dir))?;
+        // Under its own name, a record that cannot be read would load as `LostEntries`, so write one without the IDs.
+        let earlier = member_dir.join(EARLIER_NAME);
+        if !matches!(Self::read(disk, &earlier), Some(Self::WrongHash(_))) {
+            small_file::replace(disk, &earlier, Self::WrongHash(Vec::new()).text().as_bytes())?;
+        }
+        disk.rename(&earlier, &Self::path(member_dir))?;
         disk.sync_dir(member_dir)
     }
 
@@ -131,7 +141,8 @@ mod tests {
 
     #[test]
     fn a_file_that_cannot_be_understood_keeps_the_member_from_starting() {
-        let (disk, dir) = (env::sim::SimDisk::new(), Path::new("member"));
+        let disk = env::sim::SimDisk::new();
+        let dir = Path::new("member");
         disk.create_dir_all(dir, 0o700).unwrap();
         assert_eq!(Marker::load(&disk, dir), None);
         small_file::replace(&disk, &Marker::path(dir), VERSION_1.replacen(" 1\n", " 2\n", 1).as_bytes())
@@ -139,19 +150,27 @@ mod tests {
         assert_eq!(Marker::load(&disk, dir), Some(Marker::LostEntries));
     }
 
-    #[test]
-    fn a_failed_read_does_not_end_a_quarantine() {
+    /// Returns the marker of an outvoted member after it has lost entries, suffered `damage`, and been repaired.
+    fn after_repair(damage: impl FnOnce(&env::sim::SimDisk, &Path)) -> Option<Marker> {
         let disk = env::sim::SimDisk::new();
         let dir = Path::new("member");
         disk.create_dir_all(dir, 0o700).unwrap();
-        let wrong_hash = Marker::WrongHash(vec![MemberId(2)]);
-        wrong_hash.save(&disk, dir).unwrap();
+        Marker::WrongHash(vec![MemberId(2)]).save(&disk, dir).unwrap();
         Marker::LostEntries.save(&disk, dir).unwrap();
-        disk.fail_reads(&dir.join(EARLIER_NAME), 0..1);
+        damage(&disk, &dir.join(EARLIER_NAME));
 
         assert!(crate::repair::outvoted::is_unpreserved(&disk, dir));
         Marker::clear_lost_entries(&disk, dir).unwrap();
-        assert_eq!(Marker::load(&disk.crash(env::sim::Survival::Everything), dir), Some(wrong_hash));
+        Marker::load(&disk, dir)
+    }
+
+    #[test]
+    fn an_unreadable_record_neither_ends_a_quarantine_nor_asks_for_another_repair() {
+        assert_eq!(after_repair(|_, _| {}), Some(Marker::WrongHash(vec![MemberId(2)])));
+
+        let without_ids = Some(Marker::WrongHash(Vec::new()));
+        assert_eq!(after_repair(|disk, path| disk.fail_reads(path, 0..1)), without_ids);
+        assert_eq!(after_repair(|disk, path| disk.overwrite(path, 0, b"garbled")), without_ids);
     }
 
     #[test]
