@@ -104,10 +104,11 @@ impl<'a> Stored<'a> {
         };
         let applied = self.backend.as_ref().map(Backend::consistent_position).unwrap_or_default();
         let commit = log.hard_state.commit.max(applied.index);
-        let (committed, uncommitted) =
-            log.entries.split_at(log.entries.partition_point(|entry| entry.index <= commit));
+        let committed_count = log.entries.partition_point(|entry| entry.index <= commit);
+        let (committed, uncommitted) = log.entries.split_at(committed_count);
 
         let last_index = record.position.index + log.entries.len() as u64;
+        // Only a restore writes a Raft snapshot of term 1, because the first elected leader has term 2.
         let is_restored = record.position.term == 1 && log.entries.is_empty();
         // A WAL that has lost its entries can look unused, but the database then shows the loss.
         let may_be_unused = self.backend.is_some() && applied.index <= last_index;
@@ -132,7 +133,7 @@ impl<'a> Stored<'a> {
             releases => releases,
         };
 
-        // The first elected leader has term 2.
+        // A log that ends in term 1 has only the entries with which every new cluster begins.
         let is_new =
             log.entries.last().is_some_and(|entry| entry.term == 1) && cluster.member(ids.member).is_some();
         let state = if may_be_unused && is_restored {

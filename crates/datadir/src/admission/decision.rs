@@ -1,4 +1,11 @@
-//! The admission decision. This module does no I/O.
+//! Decides whether a starting member may take part in Raft, from its data directory and from what its peers say. The table
+//! is at [`decide`]. This module does no I/O.
+//!
+//! - A directory is *new* (empty), *restored* from a backup, *forced* by `--force-new-cluster`, or *continued*.
+//! - A member's *origin* identifies the data from which its cluster began: an empty store, or one particular backup.
+//! - A peer *has seen a member run* if it lists client URLs for it, which a member publishes when it first runs.
+//! - A peer *confirms* this member if its answer shows that the two share one history.
+//! - A *caller* is a member that has dialled this one while it starts.
 
 use std::time::Duration;
 
@@ -107,8 +114,8 @@ pub enum Reason {
 /// | | No quorum confirms it, and a peer has another origin or a quorum has never seen it run | Wait: `LeftOut` |
 /// | Any with other voters | No quorum confirms it. Unless it is restored, this ends after `GATE_TIMEOUT` | Wait: `Unconfirmed`, or `TwoClusters` if a peer has another cluster ID |
 ///
-/// A peer has seen a member run if it lists client URLs for it. A restored member waits where it can, because its answers
-/// keep empty and outdated peers from forming a cluster without it.
+/// A restored member waits where it can, because its answers keep empty and outdated peers from forming a cluster without
+/// it.
 pub fn decide(directory: &Directory, survey: &Survey) -> Verdict {
     let facts = Facts { directory, survey };
 

@@ -1,4 +1,8 @@
 //! Collects what a data directory is. Only [`Directory::record_origin`] changes a file.
+//!
+//! From these facts, [`super::decide`] finds whether a starting member may take part in Raft, or has an [`Objection`]. An
+//! operator can override some objections with a *token*. It contains a hash of the objection and the directory, so that it
+//! cannot override a later one by accident. An [`Origin`] identifies the data from which a cluster began.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;

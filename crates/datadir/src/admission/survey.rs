@@ -1,4 +1,8 @@
 //! Asks the peers, and repeats [`decide`] as their answers arrive.
+//!
+//! That function says whether a starting member may take part in Raft: join, wait or refuse. It needs a [`Survey`] of the
+//! member lists that the peers report. A *sole voter* has no peers to ask, so it listens for *callers* instead: members
+//! that dial its address, and so expect it to belong to their cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -145,6 +149,7 @@ async fn ask_former_cluster(
     named.extend_from_slice(&directory.configured_peers);
 
     let mut asked = BTreeSet::new();
+    // The second round asks the members that the first answers list.
     for _ in 0..2 {
         let is_own =
             |url: &String| directory.advertised_urls.contains(url) || survey.local_urls.contains(url);

@@ -1,4 +1,13 @@
 //! Reads the WAL of a member that has one, and checks it against the database.
+//!
+//! The *consistent index* is the last entry that the database has applied. The WAL is read from its newest Raft snapshot.
+//!
+//! | The consistent index is | Result |
+//! |---|---|
+//! | Before that snapshot | [`Error::BackendBehind`] |
+//! | In the WAL | The member starts, and that entry counts as committed |
+//! | After the WAL's commit index, in a database that the leader has sent | The member starts, and the leader sends the rest |
+//! | Otherwise after the WAL's end, or at an entry that a leader has overwritten | [`Error::LogBehind`] |
 
 use std::path::Path;
 use std::sync::Arc;
@@ -98,9 +107,8 @@ pub(super) fn open_log(
         log::info!("the database from the leader is ahead of the WAL; the leader will send the entries in between",
             "consistent-index" => consistent.index, "commit-index" => hard_state.commit);
     } else {
-        if let Some(last) = end_before_database(backend, &replayed.entries, last, replayed.hard_state.commit)
-        {
-            return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
+        if let Some(end) = end_before_database(backend, &replayed.entries, last, replayed.hard_state.commit) {
+            return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last: end });
         }
         hard_state.commit = hard_state.commit.max(consistent.index);
         correct_members(backend, &snapshot, &replayed.entries)?;
@@ -114,7 +122,7 @@ pub(super) fn open_log(
     let mut entries = replayed.entries;
     let mut forced = None;
     if options.force_new_cluster {
-        let (conf_state, records, index) =
+        let Configuration { conf_state, records, index } =
             configuration(backend, &metadata, &snapshot, options.max_learners)?;
         let added = force_new::start_over(
             metadata.member,
@@ -231,21 +239,36 @@ fn check_v2_keys(
     Err(error)
 }
 
-/// Returns the newest stored Raft configuration, its member records and its index. It comes from the database or, if that has no members,
-/// from the snapshot.
+/// The voters and learners after the entry `index`.
+struct Configuration {
+    conf_state: ConfState,
+    /// The member records, if the database has any.
+    records: Option<membership::Cluster>,
+    index: u64,
+}
+
+/// Returns the newest stored configuration. It comes from the database or, if that has no members, from the snapshot.
 fn configuration(
     backend: &Backend,
     metadata: &wal::Metadata,
     snapshot: &Snapshot,
     max_learners: usize,
-) -> Result<(ConfState, Option<membership::Cluster>, u64), Error> {
+) -> Result<Configuration, Error> {
     let consistent = backend.consistent_position().index;
     let cluster = apply::restore::cluster(&backend.view(), metadata.cluster, max_learners, &snapshot.data)?;
     let stored = apply::members::conf_state(&cluster);
     if stored.voters.is_empty() && stored.learners.is_empty() {
-        return Ok((snapshot.conf_state.clone(), None, snapshot.position.index));
+        return Ok(Configuration {
+            conf_state: snapshot.conf_state.clone(),
+            records: None,
+            index: snapshot.position.index,
+        });
     }
-    Ok((stored, Some(cluster), consistent.max(snapshot.position.index)))
+    Ok(Configuration {
+        conf_state: stored,
+        records: Some(cluster),
+        index: consistent.max(snapshot.position.index),
+    })
 }
 
 /// Loads the snapshot for a WAL record. If its file is missing, builds the snapshot from the record alone.

@@ -1,4 +1,8 @@
 //! Collects what a damaged member's files still show about the data that it had. No file is changed.
+//!
+//! A *candidate* is a database that a repair proposes instead of the damaged one. A database file holds several *states*,
+//! one for each recent transaction, of which the newest is the *last commit*. An *offline change* is one that a tool such
+//! as `etcdutl auth` has made without a Raft entry.
 
 use backend::StoredState;
 use types::LogPosition;
@@ -7,6 +11,9 @@ use super::own_log::OwnLog;
 use super::summary::Summary;
 use super::{Marker, Need, Refusal, Repair, outvoted};
 use crate::{bootstrap, old_wal};
+
+/// A bbolt file begins with this number of meta pages.
+const META_PAGES: u64 = 2;
 
 /// What a candidate must agree with.
 pub(super) struct Evidence {
@@ -62,7 +69,7 @@ impl DatabaseFile {
                 Self::Incomplete
             }
             bootstrap::Error::Backend(error)
-                if error.damaged_page().is_some_and(|damage| damage.page < 2) =>
+                if error.damaged_page().is_some_and(|damage| damage.page < META_PAGES) =>
             {
                 Self::Incomplete
             }
@@ -178,6 +185,7 @@ impl Evidence {
         let known = self.database.as_ref().map_or(0, |known| known.position.index);
         match self.applied {
             Some(applied) if applied.index >= log.snapshot.position.index => applied,
+            // The database does not show it, so every committed entry may have been applied.
             _ => log.position_at(log.hard_state.commit.max(known)),
         }
     }

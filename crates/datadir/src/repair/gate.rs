@@ -2,19 +2,32 @@
 //!
 //! Only [`check`] creates an [`Approved`], and only an [`Approved`] can be installed.
 //!
-//! Offline tools and changed flags make a database differ from a replay of its Raft log, and etcd's tools leave no mark.
-//! So a candidate is compared with what the damaged database still shows. At the same entry, the two must be equal. A
-//! candidate at a later entry must be a possible successor.
+//! - The *candidate* is a sound database file that is to replace the damaged one.
+//! - The [`Evidence`] is what the member's damaged database and its WAL still show.
+//! - The *last commit* is the database's newest transaction. If it is readable, it shows the last applied entry.
+//! - An *offline change* is one that a tool such as `etcdutl auth` has made without a Raft entry. A replay of the WAL
+//!   lacks it, and etcd's tools leave no mark.
+//!
+//! | The candidate is rejected if | Check |
+//! |---|---|
+//! | It could undo a restore | [`check_not_restored`] |
+//! | It would replace the only copy of data that a quorum contradicts | [`check`] |
+//! | It is behind the member, or has another Raft log | [`check_position`] |
+//! | It comes from another cluster with the same IDs | [`identity::check`] |
+//! | It differs from a readable part of the damaged database | [`compare`] |
+//! | It is a replay that may lack an offline change | [`check_replay`] |
+//! | Neither the database nor the WAL shows what the member had | [`check_witness`] |
+//! | The member would keep a WAL that may lack acknowledged entries | [`check_wal`] |
 
 use std::path::{Path, PathBuf};
 
-use apply::replay::conf_change;
-use membership::ConfChange;
-use types::{HardState, LogPosition, MemberId, Snapshot};
+use types::{HardState, LogPosition, Snapshot};
 
+use super::comparison::{Report, compare};
 use super::evidence::{DatabaseFile, Evidence, WalState};
+use super::identity;
 use super::own_log::OwnLog;
-use super::summary::{Members, Records, Summary};
+use super::summary::{Records, Summary};
 
 /// Where a candidate came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +38,8 @@ pub(super) enum Source {
     },
     Peer {
         url: String,
+        /// Whether a quorum without this member committed a new entry first. Such a copy has all that the member may have
+        /// acknowledged, so it can replace the WAL too.
         after_barrier: bool,
     },
     Archive,
@@ -45,7 +60,7 @@ impl Source {
     }
 
     /// Returns whether the candidate was certainly built from this member's files alone.
-    fn is_own_data(&self) -> bool {
+    pub fn is_own_data(&self) -> bool {
         matches!(self, Self::OwnWal { .. } | Self::Corrected)
     }
 
@@ -197,25 +212,6 @@ impl Approved {
     }
 }
 
-/// What was checked, and what could not be checked, for the server log.
-#[derive(Default)]
-pub(super) struct Report {
-    pub verified: Vec<String>,
-    pub unverified: Vec<String>,
-}
-
-impl Report {
-    /// Records one comparison. `agrees` is `None` if there was nothing to compare with.
-    fn add(&mut self, what: &'static str, agrees: Option<bool>) -> Result<(), Objection> {
-        match agrees {
-            Some(true) => self.verified.push(what.to_owned()),
-            Some(false) => return Err(Objection::Differs(what)),
-            None => self.unverified.push(what.to_owned()),
-        }
-        Ok(())
-    }
-}
-
 /// Approves `candidate` if it agrees with all of `evidence`.
 pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approved, Objection> {
     check_not_restored(evidence)?;
@@ -223,16 +219,19 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
 
     if candidate.source == Source::Corrected {
         // Only a restore gives the last commit a lower index than the one before it.
-        let follows =
-            candidate.supplied_at.index >= evidence.database.as_ref().map_or(0, |known| known.position.index);
-        require(follows && !candidate.compared.is_restored(), Objection::Restored)?;
+        let has_lower_index = evidence
+            .database
+            .as_ref()
+            .is_some_and(|known| candidate.supplied_at.index < known.position.index);
+        require(!has_lower_index && !candidate.compared.is_restored(), Objection::Restored)?;
     }
     check_position(evidence, &candidate)?;
-    check_identity(evidence, &candidate)?;
+    identity::check(evidence, &candidate)?;
 
     let mut report = compare(evidence, &candidate)?;
     check_replay(evidence, &candidate)?;
 
+    // The last entry that the member applied, if that is known.
     let applied = if recovers_last_commit(evidence, &candidate) {
         Some(candidate.supplied_at)
     } else {
@@ -260,16 +259,23 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
         report.unverified.push("offline changes after the last readable commit".to_owned());
     }
 
-    let wal = match evidence.log() {
-        None => WalChange::None,
-        Some(log) if log.has(candidate.snapshot.position) => WalChange::None,
+    let wal = change_to_kept_wal(evidence, &candidate)?;
+    Ok(Approved::new(evidence, candidate, wal, report))
+}
+
+/// Returns what a WAL that the member keeps needs, so that it continues the candidate.
+fn change_to_kept_wal(evidence: &Evidence, candidate: &Candidate) -> Result<WalChange, Objection> {
+    let position = candidate.snapshot.position;
+    match evidence.log() {
+        // The member is running, and writes its WAL itself.
+        None => Ok(WalChange::None),
+        Some(log) if log.has(position) => Ok(WalChange::None),
         // Only a peer can have entries that this member never received.
         Some(log) if matches!(candidate.source, Source::Peer { .. }) => {
-            WalChange::Extend { newest_snapshot: log.snapshot.position, stored: log.hard_state }
+            Ok(WalChange::Extend { newest_snapshot: log.snapshot.position, stored: log.hard_state })
         }
-        Some(_) => return Err(Objection::OtherLog(candidate.snapshot.position.index)),
-    };
-    Ok(Approved::new(evidence, candidate, wal, report))
+        Some(_) => Err(Objection::OtherLog(position.index)),
+    }
 }
 
 /// Returns whether a correction has restored the last commit, and the WAL covers it and has only a torn last record. The files
@@ -287,7 +293,7 @@ fn is_corrected_within_torn_wal(evidence: &Evidence, candidate: &Candidate) -> b
 
 /// Returns whether a correction has made the last commit readable again. It is newer than [`Evidence::database`], and may
 /// differ from that state by an offline change.
-fn recovers_last_commit(evidence: &Evidence, candidate: &Candidate) -> bool {
+pub(super) fn recovers_last_commit(evidence: &Evidence, candidate: &Candidate) -> bool {
     candidate.source == Source::Corrected
         && evidence.file == DatabaseFile::Present
         && evidence.applied.is_none()
@@ -298,10 +304,8 @@ pub(super) fn check_not_restored(evidence: &Evidence) -> Result<(), Objection> {
     // If the restore's own commit is unreadable, the file's older state is that of the snapshot.
     let has_restored_wal = evidence.log().is_some_and(OwnLog::is_restored);
     let may_be_restored = (evidence.has_unused_restore || has_restored_wal) && evidence.applied.is_none();
-    require(
-        !may_be_restored && !evidence.database.as_ref().is_some_and(Summary::is_restored),
-        Objection::Restored,
-    )
+    let is_restored = evidence.database.as_ref().is_some_and(Summary::is_restored);
+    require(!may_be_restored && !is_restored, Objection::Restored)
 }
 
 /// The part of [`check`] that requires the database or the WAL to show the member's last state. What both have lost may
@@ -309,10 +313,10 @@ pub(super) fn check_not_restored(evidence: &Evidence) -> Result<(), Objection> {
 pub(super) fn check_witness(evidence: &Evidence, applied: Option<LogPosition>) -> Result<(), Objection> {
     let is_readable = evidence.has_clean_wal() || (evidence.needs_no_database() && !evidence.survey.has_gap);
     let is_complete = evidence.log().is_some_and(|log| log.last_index() >= evidence.newest_snap_file);
-    require(
-        applied.is_some() || (is_readable && is_complete) || evidence.has_lost_entries,
-        Objection::NoWitness,
-    )
+    let wal_shows_it = is_readable && is_complete;
+
+    // With `has_lost_entries`, the operator or an earlier repair has already chosen the other members' data.
+    require(applied.is_some() || wal_shows_it || evidence.has_lost_entries, Objection::NoWitness)
 }
 
 /// The part of [`check`] that decides whether the member may keep its WAL, and vote with it. `applied` is the last entry
@@ -332,7 +336,8 @@ pub(super) fn check_wal(evidence: &Evidence, applied: Option<LogPosition>) -> Re
         return Ok(());
     }
 
-    // A WAL that has lost its end looks complete, and only the database can show the loss. The exception is etcd's.
+    // A WAL that has lost its end looks complete, and only the database can show the loss. But before the first Raft
+    // snapshot, etcd too starts on the WAL alone.
     if evidence.needs_no_database() {
         return require(!evidence.survey.has_gap, Objection::WalUnconfirmed);
     }
@@ -341,6 +346,7 @@ pub(super) fn check_wal(evidence: &Evidence, applied: Option<LogPosition>) -> Re
     require(is_confirmed && evidence.has_clean_wal(), Objection::WalUnconfirmed)
 }
 
+/// Requires the candidate to reach every entry that the member may have applied, on the same Raft log.
 fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
     let found = candidate.snapshot.position;
     let mut needed = evidence.target().index.max(evidence.checkpoint().index);
@@ -349,6 +355,7 @@ fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Obje
     }
     require(found.index >= needed, Objection::Behind { found: found.index, needed })?;
 
+    // In one Raft log, an index has one term, and terms never fall.
     let follows = |later: LogPosition, earlier: LogPosition| {
         let is_after = later.index > earlier.index && later.term >= earlier.term;
         require(later == earlier || is_after, Objection::OtherLog(earlier.index))
@@ -360,127 +367,8 @@ fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Obje
     Ok(())
 }
 
-/// Members that were emptied or restored form a cluster with the same IDs, in which this member has never run.
-fn check_identity(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
-    let own = evidence.ids.member;
-    let found = &candidate.compared;
-    let is_from_peer = matches!(candidate.source, Source::Peer { .. });
-    if is_from_peer || evidence.file == DatabaseFile::Outdated {
-        require(found.member(own).is_some(), Objection::NotListed)?;
-    }
-
-    if is_from_peer {
-        require(found.has_seen_running(own) || !evidence.has_run(), Objection::NeverRan)?;
-        let members = found.members.as_ref().expect("the candidate lists this member");
-        require(members_follow_wal(evidence, members, found.position.index), Objection::OtherMembers)?;
-    }
-    Ok(())
-}
-
-/// Returns whether the WAL's records can lead to `found`, which are the members at `index`. The members that
-/// `--force-new-cluster` has removed never learn of it, and may have kept running under the same IDs.
-fn members_follow_wal(evidence: &Evidence, found: &Members, index: u64) -> bool {
-    let wal::Survey { commit, snapshot, conf_changes, .. } = &evidence.survey;
-    let is_known = |id: MemberId| found.current.contains_key(&id) || found.removed.contains(&id);
-
-    let changes = || conf_changes.iter().filter_map(|entry| Some((entry.index, conf_change(entry)?)));
-
-    let lists_removed_member = changes().any(|(at, change)| {
-        matches!(change, ConfChange::Remove(id) if at <= index.min(*commit) && found.current.contains_key(&id))
-    });
-    if lists_removed_member {
-        return false;
-    }
-
-    // The removals may have been purged. Then the snapshot shows their result, unless the database shows a newer one.
-    let is_newer =
-        |known: &Summary| known.members.is_some() && known.position.index >= snapshot.position.index;
-    if evidence.database.as_ref().is_some_and(is_newer) {
-        return true;
-    }
-    let Some(state) = &snapshot.conf_state else { return true };
-    if !state.voters.iter().all(|id| is_known(MemberId(*id))) {
-        return false;
-    }
-
-    // A sole voter gets other voters only through entries in its own WAL.
-    let own = evidence.ids.member;
-    let was_sole_voter = state.voters == [own.0];
-    let has_other_voters = found.current.values().any(|member| member.id != own && !member.is_learner);
-    let has_grown =
-        changes().filter(|(at, _)| *at > snapshot.position.index).any(|(_, change)| match change {
-            ConfChange::Add(member) => is_known(member.id),
-            ConfChange::Promote(id) => is_known(id),
-            _ => false,
-        });
-    !was_sole_voter || !has_other_voters || has_grown
-}
-
-/// Compares the candidate with each part of the damaged database that can be read.
-fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objection> {
-    let nothing = Summary::default();
-    let known = evidence.database.as_ref().unwrap_or(&nothing);
-    let found = &candidate.compared;
-    let is_newer_commit = recovers_last_commit(evidence, candidate);
-    let must_be_equal = found.position == known.position && !is_newer_commit;
-
-    let mut report = Report::default();
-    let LogPosition { index, term } = evidence.checkpoint();
-    let relation = if found.position.index == index { "at" } else { "after" };
-    report.verified.push(format!("position {relation} index {index} of term {term}"));
-
-    let members = both(known.members.as_ref(), found.members.as_ref(), |known, found| {
-        if must_be_equal {
-            raft_attributes(known).eq(raft_attributes(found))
-        } else {
-            members_follow(known, found)
-        }
-    });
-    report.add("members", members)?;
-
-    // Enabling authentication is the only change that does not raise the auth revision.
-    let auth = both(known.auth, found.auth, |known, found| {
-        if must_be_equal {
-            known == found
-        } else {
-            (found.revision, found.is_enabled) >= (known.revision, known.is_enabled)
-        }
-    });
-    report.add("auth status", auth)?;
-
-    let has_same_accounts = known.auth == found.auth && !is_newer_commit;
-    let accounts = if has_same_accounts { known.accounts.as_ref() } else { None };
-    // Under etcd 3.4, each member salted a password itself.
-    let may_be_from_peer = !candidate.source.is_own_data()
-        && found.members.as_ref().is_some_and(|members| members.current.len() > 1);
-    let accounts = both(accounts, found.accounts.as_ref(), |known, found| {
-        if may_be_from_peer { known.without_passwords() == found.without_passwords() } else { known == found }
-    });
-    report.add("users and roles", accounts)?;
-    if may_be_from_peer {
-        report.unverified.push("passwords".to_owned());
-    }
-
-    let revision =
-        both(
-            known.revision,
-            found.revision,
-            |known, found| if must_be_equal { found == known } else { found >= known },
-        );
-    report.add("revision", revision)?;
-
-    let leases = if must_be_equal { known.lease_ids.as_ref() } else { None };
-    report.add("leases", both(leases, found.lease_ids.as_ref(), |known, found| known == found))?;
-
-    match candidate.records {
-        Records { first_difference: Some(revision), .. } => return Err(Objection::OtherRecord(revision)),
-        Records { equal: 0, .. } => report.unverified.push("key records".to_owned()),
-        Records { equal, .. } => report.verified.push(format!("{equal} key records")),
-    }
-    Ok(report)
-}
-
-/// An ambiguous entry is acceptable only if [`compare`] has seen the members and the auth status after it.
+/// An entry is *ambiguous* if its outcome depends on an offline change or on a flag. A replay of it is acceptable only if
+/// [`compare`] has seen the members and the auth status after it.
 fn check_replay(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
     // An ordinary start would apply the same entries to that commit.
     if recovers_last_commit(evidence, candidate) {
@@ -498,24 +386,6 @@ fn check_replay(evidence: &Evidence, candidate: &Candidate) -> Result<(), Object
     require(evidence.database.as_ref().is_some_and(confirms), Objection::Ambiguous(index))
 }
 
-fn raft_attributes(members: &Members) -> impl Iterator<Item = (MemberId, bool, &[String])> {
-    members.current.values().map(|member| (member.id, member.is_learner, &member.peer_urls[..]))
-}
-
-/// Returns whether membership changes can lead from `earlier` to `later`.
-fn members_follow(earlier: &Members, later: &Members) -> bool {
-    let are_accounted_for = earlier.current.values().all(|member| match later.current.get(&member.id) {
-        Some(now) => member.is_learner || !now.is_learner,
-        None => later.removed.contains(&member.id),
-    });
-    are_accounted_for && !earlier.removed.iter().any(|id| later.current.contains_key(id))
-}
-
-/// Compares two values if the first is known. A candidate that lacks the value disagrees.
-fn both<T>(known: Option<T>, found: Option<T>, agree: impl FnOnce(T, T) -> bool) -> Option<bool> {
-    known.map(|known| found.is_some_and(|found| agree(known, found)))
-}
-
-fn require(condition: bool, objection: Objection) -> Result<(), Objection> {
+pub(super) fn require(condition: bool, objection: Objection) -> Result<(), Objection> {
     if condition { Ok(()) } else { Err(objection) }
 }

@@ -7,6 +7,9 @@
 //! 3. **Check it** against the evidence (`gate`). If it is rejected, try the next source. If all are, change nothing.
 //! 4. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
 //!
+//! A [`Marker`] is a file that records damage which the next start would not find again. A *state* is one of the recent
+//! transactions that a database file still holds.
+//!
 //! Only visible damage is repaired. Sound files that differ from a quorum's are left to the operator (`outvoted`).
 //!
 //! A member that cannot trust its WAL may have forgotten votes and acknowledgements, so it must not take part in Raft. It
@@ -16,10 +19,12 @@
 //! - A candidate that got a forgotten vote in a later term lacks the barrier, so it cannot win. In the copy's term, the
 //!   member counts as having voted.
 
+mod comparison;
 mod copy;
 mod correct;
 mod evidence;
 mod gate;
+mod identity;
 mod install;
 pub mod kept;
 mod ledger;

@@ -1,10 +1,12 @@
 //! Builds a new database from an earlier state and the committed WAL entries after it.
 //!
+//! This is one source for the repair of a damaged database. The result is a *candidate*, which `gate` approves or rejects.
+//!
 //! The earlier state is the newest one in the damaged file whose checksums all match, or else an empty database if the
 //! WAL still starts at the first entry.
 //!
 //! A replay knows neither the offline changes to the database nor the flags of earlier runs, so its result is only a
-//! candidate. It reports the entries whose outcome depends on them.
+//! candidate. It reports the *ambiguous* entries, whose outcome depends on them.
 
 use apply::FatalApplyError;
 use apply::replay::{Replayer, Settings};
@@ -53,6 +55,7 @@ impl Search<'_> {
         // A file that is merely out of date may have been copied here from elsewhere. A replay from the empty database
         // shows that, so the file is used only if the WAL alone is not enough.
         let is_outdated = self.evidence.file == DatabaseFile::Outdated;
+        // `None` is the empty database.
         let starts: Vec<Option<&StoredState>> = if is_outdated {
             [None].into_iter().chain(states.first().map(Some)).collect()
         } else {
@@ -93,6 +96,7 @@ impl Search<'_> {
             })?;
             replayer.backend().commit()?;
 
+            // The member may also have applied the entries after the target. Check them, without applying them.
             if to == self.evidence.target()
                 && let Some(end) = self.evidence.unconfirmed_end()
             {

@@ -1,4 +1,12 @@
 //! Tries the sources of a repair in turn, and presents the candidate from each one to the gate.
+//!
+//! - A *candidate* is a sound database that may replace the damaged one. The *gate* approves or rejects it, by comparing
+//!   it with the [`Evidence`]: what the damaged files still show.
+//! - The *exact* sources are the member's own WAL, a peer and the backup archive, in that order. A *correction* instead
+//!   flips single damaged bits back.
+//! - The *checkpoint* is the entry at which the damaged database can still be read. The *target* is the last entry that
+//!   the member may have applied. A candidate is replayed to the first, compared, and then replayed to the second.
+//! - An entry is *ambiguous* if its outcome depends on a flag or on a change by an offline tool, which a replay lacks.
 
 use std::path::Path;
 
@@ -47,6 +55,7 @@ impl Search<'_> {
             if evidence.has_lost_entries { OwnLog::read(&**repair.disk, repair.options)? } else { None };
         let urls = repair.peer_urls(evidence.ids.member, states, evidence.log().or(untrusted.as_ref()));
 
+        // If the WAL cannot be trusted, only a peer's copy that replaces it too is safe.
         if let Err(objection) = gate::check_wal(evidence, evidence.applied) {
             return or_else(Err(Refusal::because(objection)), || self.try_peers(&urls, Barrier::Needed));
         }
@@ -78,7 +87,8 @@ impl Search<'_> {
         self.complete(source, position)?.map_err(Refusal::because)
     }
 
-    /// Brings the sound database in [`Search::path`] up to date from the WAL, and returns the gate's verdict.
+    /// Brings the sound database in [`Search::path`], which is at `supplied_at`, up to date from the WAL. The inner result
+    /// is the gate's verdict, and the outer error means that no candidate could be built.
     pub fn complete(
         &self,
         source: Source,

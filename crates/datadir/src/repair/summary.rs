@@ -125,6 +125,7 @@ impl Records {
         let reader = candidate.view().reader()?;
 
         let mut equal = 0;
+        // The revision of the last record that was readable, and the one at which the next iteration starts.
         let mut last_read = 0;
         let mut from = 0;
         let mut step = 1_i64;
