@@ -1,9 +1,15 @@
 //! Collects the next entries to upload and encodes them as a chunk.
 //!
+//! A *chunk* is a run of Raft entries that is uploaded as one object. The *tap* is a bounded buffer in which the apply
+//! thread leaves batches of applied entries, with their times. The *shipper* calls [`Chunker::next`] in each round:
+//!
 //! 1. If the tap continues the archived entries, they are taken from the tap.
 //! 2. Otherwise they are read from the WAL.
 //! 3. If the WAL no longer has them, they are skipped. The archive then has a gap, and a full backup is due
 //!    immediately.
+//!
+//! A member can apply an entry before its WAL shows that the entry is committed. A read of the WAL therefore takes a
+//! *witness*: an applied entry, whose presence in the WAL shows that all entries before it are committed.
 //!
 //! Invariant: entries are uploaded in order, and every gap is followed by a full backup.
 
@@ -140,7 +146,7 @@ impl Chunker {
         if self.waiting.is_empty() {
             self.waiting = shipping.tap.take();
         }
-        let passed = self.poll(shipping, times);
+        let tapped = self.poll(shipping, times);
         let next = self.stored.index + 1;
         while self.waiting.front().is_some_and(|batch| batch.last_index() < next) {
             self.waiting.pop_front();
@@ -148,14 +154,14 @@ impl Chunker {
 
         // The tap cannot supply the entries up to this one.
         let last_untapped =
-            self.waiting.front().map_or(passed.applied.index, |batch| batch.first_index() - 1);
+            self.waiting.front().map_or(tapped.applied.index, |batch| batch.first_index() - 1);
         if next <= last_untapped {
             return self.next_from_wal(shipping, last_untapped, times);
         }
 
         self.missing = None;
         if self.waiting.is_empty() {
-            self.complete_until(passed.time);
+            self.complete_until(tapped.time);
             return Ok(Next::Nothing);
         }
         let (builder, revision) = self.encode_batches(shipping);

@@ -58,12 +58,20 @@ pub async fn revisions_at(
 
 /// Returns the bounds of the revision at `time`. `start` is the revision before the first span.
 fn bounds(start: i64, spans: &[Span], time: Moment) -> (i64, i64) {
-    let (before, after) = spans.split_at(spans.iter().take_while(|span| span.last <= time).count());
+    let ended_spans = spans.iter().take_while(|span| span.last <= time).count();
+    let (before, after) = spans.split_at(ended_spans);
     let earliest = before.iter().rev().find_map(|span| span.revision).unwrap_or(start);
-    let is_exact = before.last().is_none_or(|span| span.revision.is_some())
-        && after.first().is_none_or(|span| span.first > time);
+
+    // The revision is exact if `time` lies between two spans, and the earlier one has recorded its revision.
+    let is_recorded = before.last().is_none_or(|span| span.revision.is_some());
+    let is_between_spans = after.first().is_none_or(|span| span.first > time);
+    if is_recorded && is_between_spans {
+        return (earliest, earliest);
+    }
+
+    // Without a later recorded revision, there is no upper bound.
     let latest = after.iter().find_map(|span| span.revision).unwrap_or(i64::MAX);
-    (earliest, if is_exact { earliest } else { latest })
+    (earliest, latest)
 }
 
 /// Sends the objects of a plan to the client. Log objects are sent first, because archive maintenance may merge and

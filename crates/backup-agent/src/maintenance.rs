@@ -1,5 +1,15 @@
 //! Schedules the shipper's background tasks: full backups, maintenance passes that merge and prune objects, and
-//! verification.
+//! verification. At most one of each runs at a time.
+//!
+//! The *shipper* is the member that uploads to the archive. A *timeline* is one continuous history in it, of full backups
+//! and of *log objects* with Raft entries. A *gap* is a range of entries that the archive lacks.
+//!
+//! | Task | Is due |
+//! |---|---|
+//! | Full backup | By its schedule, and at once for a new timeline, a gap, or a change by an offline tool |
+//! | Pass that merges log objects, and looks for gaps | Every minute for a directory, and after 300 objects for a bucket |
+//! | Pass that also deletes expired objects | Every hour, unless the wall clock has jumped |
+//! | Verification by a test restore | By its schedule, once there is a full backup |
 
 use std::time::Duration;
 
@@ -39,8 +49,8 @@ struct RunningPass {
     task: JoinHandle<Result<(Pass, Combined), StoreError>>,
     started: Duration,
     /// The Raft index up to which the archive must be restorable. If the pass finds that it is not, a gap is reported.
-    /// 0 disables this check while a required full backup is still pending.
-    expected: u64,
+    /// It is `None` while a required full backup is still pending.
+    expected: Option<u64>,
     prunes: bool,
 }
 
@@ -58,7 +68,7 @@ pub struct Maintenance {
     next_full: Duration,
     /// The number of consecutive failed full backups.
     failures: u32,
-    /// The last index in the newest full backup that this member took.
+    /// The last index in the newest full backup that this member took, or 0 if there is no usable one.
     last_full_index: u64,
     /// The last index of the newest gap in the archive. A full backup at or after this index is needed to make later
     /// changes restorable.
@@ -66,7 +76,7 @@ pub struct Maintenance {
     running_pass: Option<RunningPass>,
     /// The earliest time at which the next pass may start.
     next_pass: Duration,
-    /// The number of log objects uploaded since the last pass started.
+    /// The number of log objects uploaded since the last pass started. Setting it to [`OBJECTS_PER_PASS`] forces a pass.
     new_objects: u64,
     next_prune: Duration,
     /// The error of the last pruning pass.
@@ -221,7 +231,9 @@ impl Maintenance {
                 Ok(Ok((pass, combined))) => {
                     self.compare_settings(shipping, combined);
                     self.finish_pass(shipping, &pass, prunes);
-                    if let Some(catalog) = &pass.catalog {
+                    if let Some(catalog) = &pass.catalog
+                        && let Some(expected) = expected
+                    {
                         self.check_restorable(shipping, catalog, timeline, expected);
                     }
                 }
@@ -268,7 +280,7 @@ impl Maintenance {
         });
 
         let awaits_full_backup = !self.has_full || self.last_full_index < self.required_index;
-        let expected = if awaits_full_backup { 0 } else { stored };
+        let expected = if awaits_full_backup || stored == 0 { None } else { Some(stored) };
         self.running_pass = Some(RunningPass { task, started: now, expected, prunes });
         self.new_objects = 0;
     }
@@ -341,7 +353,7 @@ impl Maintenance {
 
     /// Updates the restorable period from a pass's listing, and requests a full backup unless it reaches `expected`.
     fn check_restorable(&mut self, shipping: &Shipping, catalog: &Catalog, timeline: u64, expected: u64) {
-        if expected == 0 || !catalog.lists_end_of(timeline) {
+        if !catalog.lists_end_of(timeline) {
             return;
         }
 
@@ -385,20 +397,26 @@ impl Maintenance {
     }
 }
 
-/// Returns the time since which every point can be restored. For the period that this pass has not listed, it relies on
-/// `previous`, which earlier passes have established.
+/// Returns the time since which every point can be restored, or `None` if the timeline has no full backup.
+///
+/// `catalog` may list only the newest log objects. For the period before them, this relies on `previous`, the result of
+/// earlier passes, which is 0 if there was none. A *run* is a full backup and the entries that follow it without a gap.
 fn window_start(catalog: &Catalog, timeline: u64, previous: Moment) -> Option<Moment> {
     let runs = catalog.runs(timeline);
-    let listed = runs.last()?.from;
-    let earlier = catalog.fulls(timeline).iter().rfind(|full| full.name.index < listed.index);
-    if previous == Moment::default() || earlier.is_none_or(|full| catalog.lists_logs_after(&full.name)) {
-        return Some(listed.time);
+    let last_run_start = runs.last()?.from;
+
+    // The last run may only seem to start here, if the log objects after the preceding full backup were not listed.
+    let preceding_full = catalog.fulls(timeline).iter().rfind(|full| full.name.index < last_run_start.index);
+    let is_true_start = preceding_full.is_none_or(|full| catalog.lists_logs_after(&full.name));
+    if is_true_start || previous == Moment::default() {
+        return Some(last_run_start.time);
     }
 
     // Pruning moves the start to the oldest full backup that log objects still follow.
-    let first_entry = catalog.logs(timeline).first().map_or(listed.index, |log| log.name.first);
-    let oldest = runs.iter().find(|run| run.from.index + 1 >= first_entry).map_or(listed, |run| run.from);
-    Some(previous.max(oldest.time).min(listed.time))
+    let first_entry = catalog.logs(timeline).first().map_or(last_run_start.index, |log| log.name.first);
+    let oldest_followed =
+        runs.iter().find(|run| run.from.index + 1 >= first_entry).map_or(last_run_start, |run| run.from);
+    Some(previous.max(oldest_followed.time).min(last_run_start.time))
 }
 
 /// Returns the delay after a failed full backup, given the number of consecutive failures before it.

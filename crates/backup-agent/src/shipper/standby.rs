@@ -1,4 +1,7 @@
 //! Waits while another member uploads, shows that member's status, and takes the claim when it becomes free.
+//!
+//! The *claim* is a record in the archive that elects the one uploading member, its *holder*. The *initial snapshot* is the
+//! database as it was when this member started. After an *offline change* by a tool, it must become a full backup.
 
 use std::time::Duration;
 
