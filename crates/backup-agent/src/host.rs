@@ -98,7 +98,11 @@ pub(crate) mod tests {
 
     impl IsolatedHost {
         pub fn new(clock: Arc<dyn Clock>) -> Self {
-            Self { disk: Arc::new(SimDisk::new()), clock, metrics: Families::default() }
+            Self::on_disk(SimDisk::new(), clock)
+        }
+
+        pub fn on_disk(disk: SimDisk, clock: Arc<dyn Clock>) -> Self {
+            Self { disk: Arc::new(disk), clock, metrics: Families::default() }
         }
     }
 

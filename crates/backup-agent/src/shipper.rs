@@ -3,13 +3,20 @@
 //! ```text
 //!  attach ─▶ stand by until the claim is free ─▶ attach again ─▶ ship until another member takes the claim
 //! ```
-//! Each of the three steps has a submodule. The second attach is needed because other members may have uploaded in the meantime. Memory use is bounded by the
-//! tap and one chunk, so the member keeps serving even if the object storage fails or hangs.
+//! Each of the three steps has a submodule. The second attach is needed because other members may have uploaded in the
+//! meantime. Memory use is bounded by the tap and one chunk, so the member keeps serving even if the object storage
+//! fails or hangs.
+//!
+//! - To *attach* is to find the *timeline*, one continuous history in the archive, that this member's Raft log continues.
+//! - The *claim* is a record in the archive that elects the one uploading member, and is renewed like a lease.
+//! - The *tap* is the buffer of applied entries, and a *chunk* is a run of them that is uploaded as one object.
 
 mod attach;
+mod own_wal;
 mod standby;
 mod upload;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +83,8 @@ pub struct Shipping {
     /// When this member began to wait for another member to choose the timeline.
     pub unverified_since: Option<Duration>,
     pub wal_dir: PathBuf,
+    /// When reading each of these WAL files first failed with EIO.
+    pub first_media_errors: Mutex<BTreeMap<PathBuf, Duration>>,
     /// Restores temporary databases for verification and `Backup.Read`.
     pub scratch_restore: ScratchRestore,
     pub host: Arc<dyn Host>,

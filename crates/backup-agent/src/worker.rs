@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use backup::store::{Missing, OpenError, Store, display_url};
+use parking_lot::Mutex;
 use telemetry::log;
 use tokio::sync::watch;
 
@@ -156,6 +157,7 @@ impl Worker {
             tap: self.tap,
             unverified_since: None,
             wal_dir: self.setup.wal_dir,
+            first_media_errors: Mutex::default(),
             reporter: self.reporter,
             stopping: self.stopping,
             options,

@@ -1,4 +1,16 @@
 //! Finds the timeline and the position in it from which this member continues, by comparing the archive with its WAL.
+//!
+//! A *timeline* is one continuous history in the archive, and consists of *chunks* of Raft entries. [`attach_with`] chooses
+//! the timeline. For the last chunk of each one it asks [`Shipping::look_up`] whether this member has the same entries:
+//!
+//! | This member | Answer |
+//! |---|---|
+//! | Has not applied the entries, and may still be catching up | `NotYet`: wait, and try again |
+//! | Has not applied them, although it has all that its cluster committed | `Never`: they belong to another history |
+//! | Has applied them, and its WAL has them | `Fingerprint`: a checksum of its own entries |
+//! | Has applied them, and is still writing its WAL | `NotYet` |
+//! | Has applied them, and its WAL has lost or purged them | `Gone` |
+//! | Cannot read its WAL | An error: report it, and try again |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +29,9 @@ use crate::local_record;
 /// How long a new member waits for another member to choose the timeline, if it cannot verify that the newest timeline
 /// belongs to its cluster. The other members retry often enough to choose one well within this time.
 const PEER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An index that no member reaches, for a member that only waits for contact with a quorum.
+const NO_INDEX: u64 = u64::MAX;
 
 /// What the member remembers from one attempt to the next.
 #[derive(Default)]
@@ -45,7 +60,9 @@ enum Attempt {
     Attached(Attached),
     /// The member must first catch up. See [`Shipping::catch_up`].
     Behind {
+        /// The entry that it must apply, or [`NO_INDEX`].
         index: u64,
+        /// It has also caught up once it has applied all that was committed before this time.
         seen: Duration,
     },
 }
@@ -88,7 +105,8 @@ impl Shipping {
         };
 
         // Unless an archived entry is missing, a member that is behind only lacks contact with a quorum.
-        let mut behind = Attempt::Behind { index: u64::MAX, seen: started };
+        let mut behind = Attempt::Behind { index: NO_INDEX, seen: started };
+        // Whether the last chunk is encrypted, by timeline.
         let mut is_encrypted = BTreeMap::new();
         let mut wal_error = None;
         let mut compare = |header: &Header| {
@@ -187,18 +205,9 @@ impl Shipping {
 
         let is_durable = self.backend.is_durable_in_wal(witness.index);
         let range = header.first()..=header.last.index;
-        let read = wal::read_committed_range(&**self.host.disk(), &self.wal_dir, range, *witness, usize::MAX);
-        let entries = match read {
-            Ok(entries) => entries,
-            // Unlike purged or damaged entries, these may be readable at the next attempt.
-            Err(wal::HistoryError::Wal(error @ wal::Error::Io { .. })) if !error.is_damage() => {
-                return Err(error);
-            }
-            Err(_) => Vec::new(),
-        };
-        if entries.last().is_none_or(|last| last.index != header.last.index) {
+        let Some(entries) = self.read_own_entries(range, *witness)? else {
             return Ok(if is_durable { Known::Gone } else { Known::NotYet });
-        }
+        };
 
         // The archive may hold these entries unchanged, as the first retcd release wrote them, or with login tokens
         // redacted. The two forms can have different fingerprints, so try both.

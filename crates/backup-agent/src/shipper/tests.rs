@@ -4,7 +4,8 @@ use std::path::Path;
 
 use backend::WriteSet;
 use backup::attach::Known;
-use backup::chunk::Builder;
+use backup::chunk::{Builder, Header};
+use env::sim::SimDisk;
 use types::{CompatVersion, Entry, HardState, LogPosition};
 use wal::Wal;
 
@@ -24,6 +25,7 @@ struct Stalled {
     shipping: Shipping,
     clock: Arc<TestClock>,
     wal: Wal,
+    disk: SimDisk,
     _stop: watch::Sender<bool>,
     _archive: tempfile::TempDir,
 }
@@ -34,9 +36,12 @@ fn entries() -> Vec<Entry> {
 
 impl Stalled {
     fn new() -> Self {
-        let (clock, archive) = (Arc::new(TestClock::default()), tempfile::tempdir().unwrap());
-        let host: Arc<dyn Host> = Arc::new(IsolatedHost::new(clock.clone()));
-        let (disk, url) = (host.disk().clone(), archive.path().display().to_string());
+        let clock = Arc::new(TestClock::default());
+        let archive = tempfile::tempdir().unwrap();
+        let sim_disk = SimDisk::new();
+        let host: Arc<dyn Host> = Arc::new(IsolatedHost::on_disk(sim_disk.clone(), clock.clone()));
+        let disk = host.disk().clone();
+        let url = archive.path().display().to_string();
         let backend = Backend::open(disk.clone(), Path::new("db"), backend::Options::default()).unwrap();
         let metadata = wal::format::encode_metadata(&wal::Metadata::default());
         let wal_options = wal::Options { segment_bytes: 4096, no_sync: true };
@@ -52,12 +57,13 @@ impl Stalled {
         };
         let destination = Destination::new(disk, &setup.member_dir, &url);
         let options = Options::new(&config::Backup { url, ..config::Backup::default() }).unwrap().unwrap();
-        let (store, (stop, stopping)) = (options.store.clone(), watch::channel(false));
+        let store = options.store.clone();
+        let (stop, stopping) = watch::channel(false);
         let worker = Worker::new(options.into(), setup, host, stopping);
         let shipping = worker.into_shipping(store, destination, watch::Sender::new(false));
         backend.set_durable_index(0);
         backend.append(WriteSet { applied: Some(APPLIED), ..WriteSet::default() });
-        Self { shipping, clock, wal, _stop: stop, _archive: archive }
+        Self { shipping, clock, wal, disk: sim_disk, _stop: stop, _archive: archive }
     }
 
     fn complete_the_wal_write(&mut self) {
@@ -65,6 +71,12 @@ impl Stalled {
         self.wal.append(&wal::Batch { entries: &entries(), hard_state }).unwrap();
         self.wal.sync().unwrap();
         self.shipping.backend.set_durable_index(APPLIED.index);
+    }
+
+    /// Makes reads of the WAL segment with this position fail with EIO.
+    fn break_segment(&self, position: usize) {
+        let segments = wal::segments(&self.disk, Path::new("wal")).unwrap();
+        self.disk.fail_reads(&Path::new("wal").join(segments[position].file_name()), 0..u64::MAX);
     }
 
     /// Returns the next result of `chunker` other than [`Next::Later`], if there is one within a minute.
@@ -77,13 +89,21 @@ impl Stalled {
     }
 }
 
+/// Returns the header of an archived chunk with these entries.
+fn header_of(entries: &[Entry]) -> Header {
+    let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
+    entries.iter().for_each(|entry| builder.push(Moment(1), entry));
+    builder.finish(None, &[]).unwrap().0
+}
+
 fn chunker() -> Chunker {
     Chunker::new(1, LogPosition::default(), Moment::default(), Moment::default(), APPLIED)
 }
 
 #[tokio::test]
 async fn entries_that_wait_for_the_wal_cause_no_gap() {
-    let (mut member, mut chunker) = (Stalled::new(), chunker());
+    let mut member = Stalled::new();
+    let mut chunker = chunker();
     assert!(member.poll(&mut chunker).is_none());
     assert_eq!(member.shipping.timeline_start(APPLIED).index, APPLIED.index - 1);
     member.complete_the_wal_write();
@@ -102,9 +122,7 @@ async fn durable_entries_that_the_wal_lacks_cause_a_gap() {
 #[tokio::test(start_paused = true)]
 async fn the_comparison_with_the_archive_waits_for_the_wal() {
     let mut member = Stalled::new();
-    let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
-    entries().iter().for_each(|entry| builder.push(Moment(1), entry));
-    let (header, _) = builder.finish(None, &[]).unwrap();
+    let header = header_of(&entries());
     let mut contact = LeaderContact::new(member.shipping.host.clone());
     let mut catches_up = async |shipping: &mut Shipping| {
         let caught_up = shipping.catch_up(APPLIED.index, Duration::ZERO, &mut contact);
@@ -125,13 +143,12 @@ async fn the_comparison_with_the_archive_waits_for_the_wal() {
 async fn durable_entries_whose_commit_is_not_in_the_wal_yet_cause_no_gap() {
     let mut member = Stalled::new();
     let last = LogPosition { index: APPLIED.index - 1, ..APPLIED };
-    let (durable, pending) = (&entries()[..last.index as usize], &entries()[last.index as usize..]);
+    let entries = entries();
+    let (durable, pending) = entries.split_at(last.index as usize);
     member.wal.append(&wal::Batch { entries: durable, hard_state: None }).unwrap();
     member.wal.sync().unwrap();
     member.shipping.backend.set_durable_index(last.index);
-    let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
-    durable.iter().for_each(|entry| builder.push(Moment(1), entry));
-    let (header, _) = builder.finish(None, &[]).unwrap();
+    let header = header_of(durable);
     let witness = &mut LogPosition::default();
     let mut chunker = Chunker::new(1, LogPosition::default(), Moment::default(), Moment::default(), last);
     assert_eq!(member.shipping.look_up(&header, true, witness).unwrap(), Known::NotYet);
@@ -154,12 +171,54 @@ async fn durable_entries_whose_commit_is_not_in_the_wal_yet_cause_no_gap() {
 async fn a_failed_read_of_the_wal_does_not_pass_for_purged_entries() {
     let mut member = Stalled::new();
     member.complete_the_wal_write();
-    let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
-    entries().iter().for_each(|entry| builder.push(Moment(1), entry));
-    let (header, _) = builder.finish(None, &[]).unwrap();
+    let header = header_of(&entries());
 
     member.shipping.wal_dir = "unmounted".into();
     assert!(member.shipping.look_up(&header, true, &mut LogPosition::default()).is_err());
+}
+
+#[tokio::test]
+async fn a_bad_block_counts_as_damage_only_if_it_lasts() {
+    let mut member = Stalled::new();
+    member.complete_the_wal_write();
+    let header = header_of(&entries());
+    let look_up = || member.shipping.look_up(&header, true, &mut LogPosition::default());
+
+    member.break_segment(0);
+    assert!(look_up().is_err());
+    member.clock.advance(own_wal::BAD_BLOCK_TIMEOUT / 2);
+    assert!(look_up().is_err());
+    member.clock.advance(own_wal::BAD_BLOCK_TIMEOUT / 2);
+    assert_eq!(look_up().unwrap(), Known::Gone);
+}
+
+#[tokio::test]
+async fn a_read_that_fails_after_the_first_entry_does_not_pass_for_purged_entries() {
+    let mut member = Stalled::new();
+    // Each entry fills a segment.
+    let large: Vec<_> =
+        entries().into_iter().map(|entry| Entry { data: vec![1; 5000].into(), ..entry }).collect();
+    for entry in &large {
+        let hard_state = Some(HardState { term: entry.term, vote: 0, commit: entry.index });
+        member.wal.append(&wal::Batch { entries: std::slice::from_ref(entry), hard_state }).unwrap();
+        member.wal.sync().unwrap();
+    }
+    member.shipping.backend.set_durable_index(APPLIED.index);
+    let read = |range| member.shipping.read_own_entries(range, APPLIED);
+    assert_eq!(read(1..=3).unwrap().as_ref(), Some(&large));
+
+    member.break_segment(1);
+    assert_eq!(read(1..=1).unwrap().as_deref(), Some(&large[..1]));
+    assert!(member.shipping.look_up(&header_of(&large), true, &mut LogPosition::default()).is_err());
+}
+
+#[tokio::test]
+async fn a_failed_read_does_not_leave_a_new_timeline_without_its_first_entry() {
+    let mut member = Stalled::new();
+    member.complete_the_wal_write();
+
+    member.break_segment(0);
+    assert_eq!(member.shipping.timeline_start(APPLIED).index, APPLIED.index - 1);
 }
 
 #[tokio::test]

@@ -1,4 +1,18 @@
 //! The loop of the member that holds the claim: it renews the claim, uploads chunks, and runs the background tasks.
+//!
+//! - The *claim* is a record in the archive that elects the one uploading member, and is renewed like a lease.
+//! - A *chunk* is a run of Raft entries that is uploaded as one object.
+//! - A *timeline* is one continuous history in the archive. Stored records call it `line`.
+//! - The *initial snapshot* is the database as it was when the member started. It can serve as a full backup.
+//! - An *offline change* is one that a tool has made to the database while the member was stopped.
+//!
+//! [`Attached`] says where the archive ends, which decides where the uploads start:
+//!
+//! | The timeline | `after` | `gone_behind` | The uploads start |
+//! |---|---|---|---|
+//! | Ends with an entry that this member has | That entry | `None` | After it |
+//! | Ends before this member's WAL begins | `None` | Its last index | At the last applied entry, after a gap |
+//! | Is new | `None` | `None` | At the initial snapshot, or else at the last applied entry |
 
 use std::pin::pin;
 use std::time::Duration;
@@ -50,7 +64,8 @@ impl Shipping {
 
         let mut last_round = self.host.now();
         let mut next_renewal = last_round + claim::INTERVAL;
-        let mut next_object = last_round;
+        let mut next_upload = last_round;
+        // Whether a restored cluster may have begun a newer timeline without this member noticing.
         let mut may_have_successor = false;
         loop {
             let now = self.host.now();
@@ -72,8 +87,8 @@ impl Shipping {
                 }
             }
 
-            if now >= next_object || is_stopping {
-                next_object = now + self.options.interval;
+            if now >= next_upload || is_stopping {
+                next_upload = now + self.options.interval;
                 if may_have_successor && !is_stopping {
                     match self.has_successor(attached.line).await {
                         Some(true) => return Ok(()),
@@ -89,7 +104,7 @@ impl Shipping {
                     Ok(Shipped::Nothing) if is_stopping => {
                         return self.end(state, &chunker, &mut maintenance).await;
                     }
-                    Ok(Shipped::Partial) => next_object = now,
+                    Ok(Shipped::Partial) => next_upload = now,
                     Ok(Shipped::All | Shipped::Nothing) => {}
                     Err(error) if is_stopping || !error.is_outage() => return Err(error),
                     Err(error) => self.reporter.report_error(Operation::Log, &error.to_string()),
@@ -105,7 +120,7 @@ impl Shipping {
             }
 
             // Wake up often enough to report a finished full backup promptly.
-            let wait = next_object.min(next_renewal).saturating_sub(self.host.now());
+            let wait = next_upload.min(next_renewal).saturating_sub(self.host.now());
             self.pause(wait.min(POLL_INTERVAL)).await;
         }
     }
@@ -131,6 +146,7 @@ impl Shipping {
         is_new_timeline: bool,
     ) -> (Chunker, Maintenance) {
         let applied = self.backend.consistent_position();
+        // The previous holder of the claim has archived everything that was committed before this time.
         let until = state.claim.until();
         let uploads_initial_snapshot =
             is_new_timeline || (attached.after.is_some() && self.has_offline_change());
@@ -181,11 +197,10 @@ impl Shipping {
     /// The timeline includes that entry if the WAL still has it, or is about to get it. Members can then recognize the
     /// timeline as their own even if the cluster never commits another entry.
     pub(super) fn timeline_start(&self, applied: LogPosition) -> LogPosition {
-        let range = applied.index..=applied.index;
-        let can_upload_entry = !self.backend.is_durable_in_wal(applied.index)
-            || wal::read_committed_range(&**self.host.disk(), &self.wal_dir, range, applied, 0)
-                .is_ok_and(|entries| !entries.is_empty());
-        if can_upload_entry { LogPosition { index: applied.index - 1, term: 0 } } else { applied }
+        // A failed read does not show that the entry is gone. The chunker reads it again, and reports a gap if it must.
+        let is_gone = self.backend.is_durable_in_wal(applied.index)
+            && matches!(self.read_own_entries(applied.index..=applied.index, applied), Ok(None));
+        if is_gone { applied } else { LogPosition { index: applied.index - 1, term: 0 } }
     }
 
     /// Releases the claim of a stopping member that has uploaded its last entry.
