@@ -266,6 +266,19 @@ async fn peer_ports(access: &Arc<Access>, plan: &Plan, observed: &Observed) -> V
 
 /// Probes the given endpoints and then those in the member lists, and returns them in that order.
 async fn probe_endpoints(access: &Arc<Access>, scope: Scope) -> Vec<Endpoint> {
+    let inspect = |url, advertised_by| {
+        let access = access.clone();
+        async move { endpoint::inspect(&access, url, advertised_by, scope).await }
+    };
+    discover(access, inspect).await
+}
+
+/// Runs `inspect` once for each URL, with the ID of the member that advertises it. As in [`each`], a panic in `inspect`
+/// is passed on: a verdict that silently lacked that member could be wrong.
+async fn discover<F>(access: &Access, inspect: impl Fn(String, Option<u64>) -> F) -> Vec<Endpoint>
+where
+    F: Future<Output = Endpoint> + Send + 'static,
+{
     let mut asked: Vec<String> = Vec::new();
     let mut probes = JoinSet::new();
     let mut found = Vec::new();
@@ -276,15 +289,16 @@ async fn probe_endpoints(access: &Arc<Access>, scope: Scope) -> Vec<Endpoint> {
         if asked.iter().any(known) {
             return;
         }
-        let (index, access, url) = (asked.len(), access.clone(), url.to_owned());
-        asked.push(url.clone());
-        probes.spawn(async move { (index, endpoint::inspect(&access, url, advertised_by, scope).await) });
+        let index = asked.len();
+        asked.push(url.to_owned());
+        let endpoint = inspect(url.to_owned(), advertised_by);
+        probes.spawn(async move { (index, endpoint.await) });
     };
     for url in &access.options.endpoints {
         ask(&mut probes, url, None);
     }
     while let Some(probed) = probes.join_next().await {
-        let Ok((index, endpoint)) = probed else { continue };
+        let (index, endpoint) = probed.expect("the probe of an endpoint has failed");
         for member in endpoint.members.known().into_iter().flatten() {
             // If a member has no safe URL, its other URLs are probed without credentials, and the report says why.
             let urls = access.safe_urls(&member.client_urls).unwrap_or_else(|_| member.client_urls.clone());
@@ -458,4 +472,24 @@ async fn idle_watches(
         async move { keys::idle_watch(&access, &url, window).await.into() }
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    #[should_panic(expected = "the probe of an endpoint has failed")]
+    async fn an_endpoint_whose_probe_panics_is_not_left_out() {
+        let access = Access {
+            options: Options::new(["http://127.0.0.1:1", "http://127.0.0.1:2"]),
+            tls: client::tls::Settings::default(),
+            patience: REQUEST_TIMEOUT,
+        };
+        let inspect = |url: String, _| async move {
+            assert!(url.ends_with(":1"), "a bug in the probe");
+            Endpoint { url, ..Endpoint::default() }
+        };
+        discover(&access, inspect).await;
+    }
 }

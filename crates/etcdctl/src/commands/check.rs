@@ -289,7 +289,8 @@ impl Workers {
     }
 
     async fn finish(mut self) -> Report {
-        while self.tasks.join_next().await.is_some() {}
+        // This passes a worker's panic on, so that its missing results cannot pass for a success.
+        self.tasks.join_all().await;
         self.results.close();
         let mut report = Report::default();
         while let Some(result) = self.results.recv().await {
