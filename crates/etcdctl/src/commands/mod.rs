@@ -9,6 +9,7 @@ pub mod doctor;
 mod endpoint;
 mod kv;
 mod lease;
+mod liveness;
 mod lock;
 mod member;
 pub mod migration;

@@ -4,7 +4,7 @@
 //! new one counts as soon as it is added. So the remaining members must form a quorum on their own; see
 //! [`Situation::refusal`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cli::progress::Watched;
@@ -13,6 +13,7 @@ use client::proto::etcdserverpb as pb;
 use client::{Client, Code};
 use tokio::task::JoinSet;
 
+use super::liveness::{Reply, probe};
 use super::member::{check_urls, member_argument, named, print_start_variables, start_keys};
 use crate::failure::{ERROR, Failure};
 use crate::print::{Answer, Format, say};
@@ -27,7 +28,8 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
     let argument = member_argument(session)?;
     let given = session.flags().text("peer-urls");
     let given: Vec<String> = given.split(',').filter(|url| !url.is_empty()).map(str::to_owned).collect();
-    let (is_learner, force) = (session.flags().bool("learner"), session.flags().bool("force"));
+    let is_learner = session.flags().bool("learner");
+    let force = session.flags().bool("force");
     let (settings, client) = session.open().await?;
     check_urls(&given)?;
     let members = settings.limited(&client).call(pb::MemberListRequest { linearizable: true }).await?.members;
@@ -36,8 +38,8 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
     let is_learner = is_learner || old.is_learner;
     let peer_ur_ls = if given.is_empty() { old.peer_ur_ls.clone() } else { given };
     if !force {
-        let answering = responding_members(&settings, &members).await?;
-        let situation = Situation { members: &members, old: &old, answering, is_learner };
+        let responses = ask_members(&settings, &members).await?;
+        let situation = Situation { members: &members, old: &old, responses, is_learner };
         situation.refusal().map_or(Ok(()), |text| Err(Failure::new(ERROR, text)))?;
     }
     let urls = peer_ur_ls.join(",");
@@ -96,8 +98,16 @@ fn find<'a>(members: &'a [pb::Member], argument: &str) -> Result<&'a pb::Member,
     }
 }
 
-/// Returns the IDs of the members that respond at one of their client URLs.
-async fn responding_members(settings: &Settings, members: &[pb::Member]) -> Result<BTreeSet<u64>, Failure> {
+/// What the members answer at their client URLs. A member that is in neither list is down.
+#[derive(Default)]
+struct Responses {
+    /// The IDs of the members that respond.
+    answering: BTreeSet<u64>,
+    /// By member ID, the URL and the error of a server that is running, but does not say which member it is.
+    refusals: BTreeMap<u64, String>,
+}
+
+async fn ask_members(settings: &Settings, members: &[pb::Member]) -> Result<Responses, Failure> {
     let mut asked = JoinSet::new();
     for member in members {
         let urls = settings.options.safe_urls(&member.client_ur_ls).map_err(|reason| {
@@ -106,17 +116,25 @@ async fn responding_members(settings: &Settings, members: &[pb::Member]) -> Resu
                 format!("cannot check whether {} is running: {reason}", printable(&member.name)),
             )
         })?;
-        for url in &urls {
-            let (settings, id) = (settings.only(url), member.id);
-            asked.spawn(async move {
-                let client = settings.connect().await.ok()?;
-                let status = settings.limited(&client).call(pb::StatusRequest::default()).await.ok()?;
-                // Check the member ID in the response, because a different member may be listening at this URL by now.
-                (status.header?.member_id == id).then_some(id)
-            });
+        for url in urls {
+            let id = member.id;
+            let reply = probe(settings.only(&url).options, settings.command_timeout);
+            asked.spawn(async move { (id, url, reply.await) });
         }
     }
-    Ok(asked.join_all().await.into_iter().flatten().collect())
+
+    let mut responses = Responses::default();
+    for (id, url, reply) in asked.join_all().await {
+        match reply {
+            Reply::Member(responder) if responder == id => drop(responses.answering.insert(id)),
+            Reply::Refusal(reason) => {
+                responses.refusals.insert(id, printable(&format!("{url}: {reason}")));
+            }
+            // A different member may be listening at this URL by now.
+            Reply::Member(_) | Reply::Silence => {}
+        }
+    }
+    Ok(responses)
 }
 
 /// Waits until the leader has applied the removal, because it silently drops another membership change until then.
@@ -150,7 +168,7 @@ async fn await_leader(settings: &Settings, client: &Client, members: &[pb::Membe
 struct Situation<'a> {
     members: &'a [pb::Member],
     old: &'a pb::Member,
-    answering: BTreeSet<u64>,
+    responses: Responses,
     /// Whether the replacement is added as a learner.
     is_learner: bool,
 }
@@ -158,7 +176,7 @@ struct Situation<'a> {
 impl Situation<'_> {
     /// Returns the reason why the member must not be replaced now, if there is one.
     fn refusal(&self) -> Option<String> {
-        let Self { members, old, answering, is_learner } = self;
+        let Self { members, old, responses: Responses { answering, refusals }, is_learner } = self;
         if answering.contains(&old.id) {
             return Some(format!(
                 "{} answers at {}, so it is still running: stop it before you replace it, or pass --force",
@@ -166,14 +184,33 @@ impl Situation<'_> {
                 old.client_ur_ls.join(", ")
             ));
         }
+        if let Some(refusal) = refusals.get(&old.id) {
+            return Some(format!(
+                "cannot check whether {} is running: {refusal}. Stop it before you replace it, or pass --force",
+                printable(&old.name)
+            ));
+        }
+
         let others = members.iter().filter(|member| !member.is_learner && member.id != old.id);
         let (voting, silent): (Vec<_>, Vec<_>) = others.partition(|member| answering.contains(&member.id));
         let others = voting.len() + silent.len();
-        let (before, after) = (others + usize::from(!old.is_learner), others + usize::from(!is_learner));
+        let before = others + usize::from(!old.is_learner);
+        let after = others + usize::from(!is_learner);
         let has_quorum = |all: usize| types::quorum::is_reached(voting.len(), all);
         if has_quorum(before) && has_quorum(after) {
             return None;
         }
+
+        // Advice to start a member would be wrong if it may be running.
+        for member in &silent {
+            if let Some(refusal) = refusals.get(&member.id) {
+                return Some(format!(
+                    "cannot check whether {} is running, which the quorum needs: {refusal}",
+                    printable(&member.name)
+                ));
+            }
+        }
+
         let silent: Vec<_> = silent.iter().map(|member| printable(&member.name)).collect();
         let remedy = match silent.is_empty() {
             true if has_quorum(before) => {
@@ -185,7 +222,8 @@ impl Situation<'_> {
                 silent.join(", ")
             ),
         };
-        let (left, all) = (voting.len(), before.max(after));
+        let left = voting.len();
+        let all = before.max(after);
         Some(format!(
             "without {}, only {left} of {all} members would be available, which is not a quorum: {remedy}",
             printable(&old.name)
@@ -229,8 +267,29 @@ mod tests {
     /// Returns the refusal to replace the last member when only the members with these IDs respond.
     fn refusal(names: &[&str], answering: &[u64], is_learner: bool) -> String {
         let members = members(names);
-        let (old, answering) = (members.last().unwrap(), answering.iter().copied().collect());
-        Situation { members: &members, old, answering, is_learner }.refusal().unwrap_or_default()
+        let old = members.last().unwrap();
+        let responses = Responses { answering: answering.iter().copied().collect(), ..Responses::default() };
+        Situation { members: &members, old, responses, is_learner }.refusal().unwrap_or_default()
+    }
+
+    #[test]
+    fn a_member_that_refuses_the_check_is_not_taken_for_down() {
+        let members = members(&["a", "b", "c"]);
+        let refusal = |answering: &[u64], refusing: u64| {
+            let refusals = BTreeMap::from([(refusing, "URL: permission denied".to_owned())]);
+            let responses = Responses { answering: answering.iter().copied().collect(), refusals };
+            Situation { members: &members, old: &members[2], responses, is_learner: false }.refusal()
+        };
+
+        assert_eq!(
+            refusal(&[1, 2], 3).unwrap(),
+            "cannot check whether c is running: URL: permission denied. Stop it before you replace it, or pass --force"
+        );
+        assert_eq!(
+            refusal(&[1], 2).unwrap(),
+            "cannot check whether b is running, which the quorum needs: URL: permission denied"
+        );
+        assert_eq!(refusal(&[1, 2], 2), None, "b answers at another URL");
     }
 
     #[test]
