@@ -370,7 +370,8 @@ impl Client {
     }
 
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Error> {
-        let (length, limit) = (request.encoded_len(), self.shared.options.max_send_bytes);
+        let length = request.encoded_len();
+        let limit = self.shared.options.max_send_bytes;
         match length <= limit {
             true => Ok(()),
             false => Err(Error::Rpc {

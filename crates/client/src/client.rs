@@ -214,7 +214,8 @@ impl Client {
         if options.endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
-        let (send, receive) = (options.max_send_bytes, options.max_receive_bytes);
+        let send = options.max_send_bytes;
+        let receive = options.max_receive_bytes;
         if receive > 0 && send > receive {
             return Err(Error::Limits { receive, send });
         }

@@ -232,10 +232,15 @@ impl Pool {
     /// Starts connecting to all `endpoints` on the current runtime.
     pub fn start(endpoints: Vec<Endpoint>, dial: Dial) -> Self {
         let (changing, changed) = watch::channel(());
-        let (slots, next_index, runtime) = (RwLock::default(), AtomicUsize::new(0), Handle::current());
-        let own_cluster = Arc::default();
-        let pool =
-            Self { slots, next_index, changed, changing: Arc::new(changing), dial, own_cluster, runtime };
+        let pool = Self {
+            slots: RwLock::default(),
+            next_index: AtomicUsize::new(0),
+            changed,
+            changing: Arc::new(changing),
+            dial,
+            own_cluster: Arc::default(),
+            runtime: Handle::current(),
+        };
         pool.replace(endpoints);
         pool
     }
@@ -657,7 +662,8 @@ where
 impl Pool {
     /// Creates a pool over in-memory streams. It never reconnects.
     pub async fn over(streams: Vec<tokio::io::DuplexStream>) -> Self {
-        let (endpoint, pool) = (Endpoint::parse("m"), Self::start(Vec::new(), tests::plaintext_dial(&[])));
+        let endpoint = Endpoint::parse("m");
+        let pool = Self::start(Vec::new(), tests::plaintext_dial(&[]));
         for stream in streams {
             let (connection, driver) =
                 handshake(stream, &endpoint, "memory".to_owned(), &pool.dial).await.unwrap();
@@ -702,7 +708,8 @@ pub(crate) mod tests {
     /// all of them. New connections ran on that worker's runtime, so the other workers had to wait for it.
     #[test]
     fn connections_stay_on_the_runtime_of_their_client() {
-        let ((first, _first), (second, second_accepted)) = (server(), server());
+        let (first, _first) = server();
+        let (second, second_accepted) = server();
         let home =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let client = home.block_on(Client::connect(Options::new([first.clone()]))).unwrap();

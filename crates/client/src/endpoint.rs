@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn equivalent_endpoints_are_recognized() {
         let check = |one: &str, other: &str, has_tls: bool, same: bool| {
-            let (one, other) = (Endpoint::parse(one), Endpoint::parse(other));
+            let one = Endpoint::parse(one);
+            let other = Endpoint::parse(other);
             assert_eq!(one.is_same(&other, has_tls), same, "{one:?} and {other:?}");
         };
         check("a:1", "http://a:1", false, true);

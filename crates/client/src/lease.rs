@@ -278,7 +278,8 @@ mod tests {
             }
             _ => Reply::Silence,
         });
-        let (client, start) = (client.await, Instant::now());
+        let client = client.await;
+        let start = Instant::now();
         let mut renewals = client.keep_alive_granted(&granted(), Instant::now());
         renewals.next().await.expect("the first renewal should succeed");
         assert_eq!(renewals.next().await, None);
@@ -292,7 +293,8 @@ mod tests {
             "Authenticate" => say(&pb::AuthenticateResponse { token: "t".into(), ..Default::default() }),
             _ => renewal(10),
         });
-        let (client, requested_at) = (client.await, Instant::now());
+        let client = client.await;
+        let requested_at = Instant::now();
         tokio::time::advance(3 * TTL).await;
         assert!(client.keep_alive_granted(&granted(), requested_at).next().await.is_some());
     }

@@ -136,10 +136,10 @@ impl List {
             }
             entries.extend(page.kvs.iter().map(entry));
 
-            let Some(last) = page.kvs.last().filter(|_| page.more) else {
-                return Ok(Self { entries, revision: request.revision });
-            };
-            request.key = [&last.key[..], b"\0"].concat().into();
+            match page.kvs.last() {
+                Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
+                _ => return Ok(Self { entries, revision: request.revision }),
+            }
         }
     }
 

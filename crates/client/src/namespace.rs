@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn ranges_stay_inside() {
         let check = |prefix: &'static [u8], range: (&'static str, &'static str), inside: (&[u8], &[u8])| {
-            let (mut key, mut end) = (Bytes::from(range.0), Bytes::from(range.1));
+            let mut key = Bytes::from(range.0);
+            let mut end = Bytes::from(range.1);
             Namespace(Bytes::from_static(prefix)).add_prefix(&mut key, &mut end);
             assert_eq!((&key[..], &end[..]), inside, "{range:?}");
         };

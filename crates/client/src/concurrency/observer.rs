@@ -58,7 +58,8 @@ impl Observer<'_> {
 
     async fn observe_one(&self, seen: &mut impl FnMut(pb::RangeResponse)) -> Result<(), Error> {
         let (header, kv) = self.next_leader().await?;
-        let (key, from) = (kv.key.clone(), header.revision + 1);
+        let key = kv.key.clone();
+        let from = header.revision + 1;
         seen(pb::RangeResponse { header: Some(header), kvs: vec![kv], ..Default::default() });
         self.follow(key, from, seen).await
     }

@@ -44,7 +44,8 @@ fn locked(call: &Call<'_>, renewal: Reply) -> Reply {
 #[tokio::test(start_paused = true)]
 async fn a_lost_session_fails_its_locks_and_elections() {
     let client = fake::client(3, |call| locked(call, Reply::Silence)).await;
-    let (start, session) = (Instant::now(), Session::new(&client, 10).await.unwrap());
+    let start = Instant::now();
+    let session = Session::new(&client, 10).await.unwrap();
     assert_eq!(Mutex::new(&session, b"l").lock().await, Err(Error::SessionExpired));
     assert_eq!(Election::new(&session, b"l").campaign("me".into()).await, Err(Error::SessionExpired));
     assert_eq!(session.close().await, Ok(()));

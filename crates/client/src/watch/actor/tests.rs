@@ -59,7 +59,8 @@ fn created(watch_id: i64, revision: i64) -> pb::WatchResponse {
 
 #[test]
 fn created_answers_belong_to_the_watches_in_order() {
-    let ((first, mut first_answers), (second, mut second_answers)) = (sub(0), sub(1));
+    let (first, mut first_answers) = sub(0);
+    let (second, mut second_answers) = sub(1);
     let (mut actor, mut request_sender, _sent) = opened(vec![first, second]);
     actor.dispatch(created(0, 5), &mut request_sender);
     actor.dispatch(created(1, 5), &mut request_sender);
@@ -167,7 +168,8 @@ fn each_of_many_watches_receives_only_its_own_events() {
 
 #[test]
 fn ids_of_a_lost_stream_mean_nothing_on_the_next() {
-    let ((first, mut first_answers), (second, mut second_answers)) = (sub(0), sub(1));
+    let (first, mut first_answers) = sub(0);
+    let (second, mut second_answers) = sub(1);
     let (mut actor, mut request_sender, _sent) = opened(vec![first, second]);
     actor.dispatch(created(0, 5), &mut request_sender);
     actor.dispatch(created(1, 5), &mut request_sender);
