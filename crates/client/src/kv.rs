@@ -15,14 +15,7 @@ use crate::request_options::{DeleteOptions, GetOptions, PutOptions};
 /// If the prefix consists only of 0xff bytes, there is no such key. The result is then `"\0"`, which means "no upper
 /// bound".
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    match prefix.iter().rposition(|&byte| byte != 0xff) {
-        Some(last) => {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
-            end.into()
-        }
-        None => Bytes::from_static(b"\0"),
-    }
+    types::prefix_end(prefix)
 }
 
 /// Returns the `(key, range_end)` pair that selects all keys beginning with `prefix`. An empty prefix selects every
