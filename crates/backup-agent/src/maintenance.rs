@@ -122,7 +122,8 @@ impl Maintenance {
     /// Requests, as soon as possible, a full backup that includes the entry at `index`. A full backup that is already
     /// running counts only if its snapshot includes that entry.
     pub fn require_full_backup(&mut self, index: u64) {
-        self.required_index = index;
+        // A pass that began before the newest gap reports an older index.
+        self.required_index = self.required_index.max(index);
         if self.failures == 0 {
             self.next_full = Duration::ZERO;
         }

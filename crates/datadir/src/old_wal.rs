@@ -26,6 +26,13 @@ const ACCEPTED_NAME: &str = "wal-accepted";
 pub(super) struct OldWal;
 
 /// Checks the WAL whose newest Raft snapshot is at `snapshot`, and is followed by `entries`.
+///
+/// | The first that applies | Outcome |
+/// |---|---|
+/// | The database has run since any restore | Start |
+/// | The WAL has no entries | Start. If the restore's own WAL is unused, record that this one replaces it |
+/// | The WAL continues from the restored position, and the restore has left no other | Start |
+/// | Otherwise | Refuse |
 pub(super) fn check(
     disk: &dyn Disk,
     options: &Options,
@@ -33,6 +40,7 @@ pub(super) fn check(
     snapshot: LogPosition,
     entries: &[Entry],
 ) -> Result<(), Error> {
+    // A restore leaves the database in term 1, and the first election raises the term.
     let position = backend.consistent_position();
     if position.term != 1 || !repair::is_restored(&backend.committed_state()) {
         return Ok(());

@@ -262,7 +262,7 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
     }
 
     let unverified =
-        inference.intervals.iter().filter(|interval| interval.is_used && !interval.is_verified());
+        inference.intervals.iter().filter(|interval| interval.affects_result && !interval.is_verified());
     let unverified = merge(unverified.map(|interval| interval.revisions()).collect());
     if !unverified.is_empty() || !guessed.is_empty() {
         let text = "requests in these revisions depend on lost data; they were assumed to have succeeded unless the \

@@ -33,9 +33,9 @@ pub(super) struct Evidence {
     pub newest_snap_file: u64,
     /// The auth revision that `etcdutl auth` has recorded after its last change.
     pub offline_auth_revision: Option<u64>,
-    /// See [`old_wal::has_unused_restore`].
+    /// Whether the data directory holds a restore's WAL, on which the member has never started.
     pub has_unused_restore: bool,
-    /// See [`outvoted::is_unpreserved`].
+    /// Whether the database differs from a quorum's, and no copy of it has been saved.
     pub is_only_copy: bool,
     /// Whether `--force-new-cluster` is set.
     pub is_forced: bool,

@@ -26,8 +26,8 @@ pub struct Interval {
     pub(super) has_unexplained_record: bool,
     /// How many more revisions the model created than the closing anchor allows. `None` while the interval is open.
     pub(super) surplus: Option<i64>,
-    /// Whether the result depends on this interval.
-    pub is_used: bool,
+    /// Whether the salvaged data depends on the replay of this interval, because records of it may be lost.
+    pub affects_result: bool,
 }
 
 impl Interval {

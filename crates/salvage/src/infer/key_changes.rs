@@ -28,10 +28,24 @@ use crate::requests::put_fingerprint;
 /// What all changes by one entry have in common.
 #[derive(Clone, Copy)]
 pub(super) struct Write {
-    /// How reliable the states are that the entry produces.
-    pub inferred: Inferred,
+    /// The position of the entry's interval.
+    pub interval: usize,
+    /// Whether it is a guess that the entry was executed in this way.
+    pub is_guess: bool,
+    /// Whether the revision that the model assigns to the entry is the true one.
+    pub has_exact_revision: bool,
+    /// A revision that certainly precedes the true one, or 0.
+    pub earlier_revision: i64,
     /// Whether the database may lack the entry's records.
     pub may_be_lost: bool,
+}
+
+impl Write {
+    /// Returns how reliable the states are that the entry produces. A put must also consider the key's earlier state.
+    fn inferred(self) -> Inferred {
+        let Self { interval, is_guess, has_exact_revision, earlier_revision, .. } = self;
+        Inferred { interval, is_guess, has_exact_revision, has_exact_version: true, earlier_revision }
+    }
 }
 
 /// Which of the named keys a deletion affects.
@@ -92,10 +106,10 @@ impl Model<'_> {
         let has_exact_creation = match before {
             Some(State { put: Some(_), origin: Origin::Record(_), .. }) => true,
             Some(State { put: Some(_), origin: Origin::Entry(earlier), .. }) => earlier.has_exact_version,
-            Some(State { put: None, .. }) | None => write.inferred.has_exact_revision,
+            Some(State { put: None, .. }) | None => write.has_exact_revision,
         };
         let inferred =
-            Inferred { has_exact_version: has_exact_creation && self.is_certain(before), ..write.inferred };
+            Inferred { has_exact_version: has_exact_creation && self.is_certain(before), ..write.inferred() };
         let after = State { revision: self.next_revision(), put: Some(put), origin: Origin::Entry(inferred) };
 
         // Copy the name, so that it does not keep the whole entry in memory.
@@ -220,7 +234,7 @@ impl Model<'_> {
 
     /// Returns the state of a key that the current entry deletes.
     fn deletion(&self, write: Write) -> State {
-        State { revision: self.next_revision(), put: None, origin: Origin::Entry(write.inferred) }
+        State { revision: self.next_revision(), put: None, origin: Origin::Entry(write.inferred()) }
     }
 
     fn is_live_record(&self, state: State) -> bool {

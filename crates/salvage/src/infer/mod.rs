@@ -16,7 +16,7 @@
 //! |---|---|
 //! | `before_log` | Sets the model up for the first entry |
 //! | `follow` | Passes the entries, anchors and records in order |
-//! | `writes` | Decides whether one request was executed, with the help of `conditions` |
+//! | `writes` | Decides whether one request was executed, with the help of `conditions` and `revisions` |
 //! | `key_changes` | Executes it |
 //! | `interval` | Verifies the guesses |
 
@@ -25,6 +25,7 @@ mod conditions;
 mod follow;
 mod interval;
 mod key_changes;
+mod revisions;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
