@@ -225,7 +225,8 @@ pub fn renew(invocation: &Invocation) -> Result<String, Failure> {
         let ca = if path.ends_with("peer.crt") { &peers } else { &clients };
         if !ca.serials(&path)?.is_disjoint(&revoked) {
             if !names.is_empty() {
-                return Err(Failure::error(format!("{} is revoked. {}", word(&path), revocation::REISSUE)));
+                let advice = revocation::reissue_advice(&dir, &path);
+                return Err(Failure::error(format!("{} is revoked. {advice}", word(&path))));
             }
             text += &format!("Skipped {}, which is revoked\n", word(&path));
             continue;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tls::issuing::{self, Serials};
 
 use super::ca::{CLIENT_CA, Ca};
-use super::folders::{self, CA};
+use super::folders::{self, ADMIN, CA};
 use super::members::{CONFIG_FILE, revocation_setting};
 use super::{directory, word};
 use crate::commands::Invocation;
@@ -14,7 +14,6 @@ use crate::files::refused;
 use crate::server_config;
 
 pub const LIST_FILE: &str = "ca.crl";
-pub const REISSUE: &str = "To give its user a new certificate, move the folder away, and run `etcdutl cert add-client` with the user's name, and with --no-common-name for a client of the JSON API.";
 
 pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
     let dir = directory(invocation)?;
@@ -33,8 +32,11 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
     let list = clients.revocation_list(&serials)?;
 
     let members = member_folders(&dir)?;
-    let mut text =
-        format!("Revoked {}. {REISSUE}\nInstall these lists on their members:\n", word(&certificate));
+    let mut text = format!(
+        "Revoked {}. {}\nInstall these lists on their members:\n",
+        word(&certificate),
+        reissue_advice(&dir, &certificate)
+    );
     text.extend(members.iter().map(|member| format!("  {}\n", word(&member.join(LIST_FILE)))));
     text += "A member then refuses new connections with that certificate. Open connections continue.\n";
     text.extend(members.iter().filter_map(|member| warn_if_unused(member)));
@@ -42,6 +44,24 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
     let files: Vec<_> = list_files(&dir)?.into_iter().map(|path| (path, list.clone())).collect();
     folders::replace(&files)?;
     Ok(text)
+}
+
+/// Says how to replace a revoked certificate. The administrator's folder stays in place, because it holds `etcdctl.env`.
+pub fn reissue_advice(dir: &Path, certificate: &Path) -> String {
+    let admin = dir.join(ADMIN);
+    if !certificate.starts_with(&admin) {
+        return "To give its user a new certificate, move the folder away, and run `etcdutl cert add-client` with the \
+                user's name, and with --no-common-name for a client of the JSON API."
+            .to_owned();
+    }
+
+    let root = word(&dir.join("root"));
+    format!(
+        "To give the administrator a new certificate, run:\n  \
+         etcdutl cert add-client {} root && mv {root}/client.* {} && rm -r {root}",
+        word(dir),
+        word(&admin)
+    )
 }
 
 /// Returns what any copy of the list revokes, so that the loss of one copy brings no certificate back.

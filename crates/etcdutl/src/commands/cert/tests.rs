@@ -291,6 +291,28 @@ fn a_revocation_covers_earlier_certificates_and_survives_later_commands() {
 }
 
 #[test]
+fn the_advice_for_a_revoked_administrator_keeps_the_other_files_of_the_folder() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = &parent.path().join("my certs");
+    cert("create", dir, &[CLUSTER]).unwrap();
+    let before = contents(dir);
+
+    let revocation = cert("revoke", dir, &["admin/"]).unwrap();
+    let command = revocation.lines().nth(1).unwrap().trim();
+    check_refused("renew", dir, &[ADMIN], command);
+
+    let (issue, install) = command.split_once(" && ").unwrap();
+    assert_eq!(issue, format!("etcdutl cert add-client {} root", word(dir)));
+    cert("add-client", dir, &["root"]).unwrap();
+    assert!(std::process::Command::new("sh").args(["-c", install]).status().unwrap().success());
+
+    assert!(cert("renew", dir, &[ADMIN]).unwrap().contains("Renewed"));
+    let after = contents(dir);
+    assert!(after.keys().eq(before.keys()));
+    assert_ne!(after["admin/client.key"], before["admin/client.key"]);
+}
+
+#[test]
 fn a_rewritten_folder_gets_the_revocations_that_it_has_missed() {
     let dir = created(&[]);
     let dir = dir.path();
