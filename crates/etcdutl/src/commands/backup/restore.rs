@@ -41,6 +41,9 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
         let flags = &invocation.flags;
         let wanted = Wanted::from_flags(flags)?;
         let file = flags.is_given("snapshot-file").then(|| SnapshotFile::prepare(flags)).transpose()?;
+        if flags.bool("dry-run") {
+            config_file::resolve(flags, &*files::disk(), config_file::Origin::DryRun)?;
+        }
 
         let choice = block_on(wanted.choose(open_with_key(&invocation.arg_text(0), flags)?))?;
         match file {
@@ -275,6 +278,37 @@ mod tests {
     use backup::Moment;
 
     use super::*;
+
+    #[test]
+    fn a_dry_run_checks_the_configuration_file_but_accepts_a_directory_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().display();
+        std::fs::write(format!("{dir}/in-use.yml"), format!("data-dir: {dir}")).unwrap();
+        std::fs::write(format!("{dir}/relative.yml"), "data-dir: m1.etcd").unwrap();
+
+        for (file, token, expected) in [
+            ("missing.yml", "new", "missing.yml"),
+            ("relative.yml", "new", "set data-dir to the absolute path"),
+            ("in-use.yml", "etcd-cluster", "has never had"),
+            ("in-use.yml", "new", "no-archive"),
+        ] {
+            let words = [
+                "backup".to_owned(),
+                "restore".to_owned(),
+                format!("file://{dir}/no-archive"),
+                "--dry-run".to_owned(),
+                format!("--config-file={dir}/{file}"),
+                format!("--initial-cluster-token={token}"),
+            ];
+            let cli::Outcome::Run(invocation) = cli::parse::parse(&crate::ROOT, &words.map(Bytes::from))
+            else {
+                panic!("the command line for {file} is invalid")
+            };
+
+            let error = run(&invocation).unwrap_err().text.unwrap();
+            assert!(error.contains(expected), "{file} {token}: {error}");
+        }
+    }
 
     #[test]
     fn a_growing_archive_is_explained() {

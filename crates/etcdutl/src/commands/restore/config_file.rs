@@ -24,6 +24,8 @@ const MEMBERS: &str = "initial-cluster";
 pub enum Origin {
     Snapshot,
     Archive,
+    /// An archive with `--dry-run`, which leaves the member's directories alone. They may still be in use.
+    DryRun,
 }
 
 /// Returns the flags with the settings of `--config-file` filled in, and prints what the user must check.
@@ -38,7 +40,9 @@ pub fn resolve(flags: &Flags, disk: &dyn Disk, origin: Origin) -> Result<Flags, 
     let config = server_config::parse(&path, &bytes)?;
     check_flags(flags, &config)?;
     check_settings(&config)?;
-    check_directories(&config, disk)?;
+    if origin != Origin::DryRun {
+        check_directories(&config, disk)?;
+    }
 
     for name in FROM_FILE.into_iter().chain([MEMBERS]).filter(|name| !flags.is_given(name)) {
         resolved.set(name, server_config::text(&config, name).as_bytes()).map_err(Failure::error)?;
