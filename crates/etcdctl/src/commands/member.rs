@@ -11,6 +11,7 @@ use client::proto::etcdserverpb::alarm_request::AlarmAction;
 use client::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use gotext::quote;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 use super::kv::is_serializable;
 use crate::advice;
@@ -132,16 +133,18 @@ pub async fn promote(session: &mut Session) -> Result<(), Failure> {
     let member = member_argument(session)?;
     let (settings, mut client) = session.open().await?;
     let has_certificate = !session.flags().text("cert").is_empty();
+    let deadline = Instant::now().checked_add(settings.command_timeout);
 
-    // A follower forwards this request with the caller's token, and a login by certificate has none.
+    // A follower forwards this request with the caller's token, and a login by certificate has none. The search leaves
+    // half of the time for the request, because without authentication any member can take it.
     if has_certificate
         && settings.options.endpoints.len() > 1
-        && let Some(leader) = connect_to_leader(&settings).await
+        && let Ok(Some(leader)) = timeout(settings.command_timeout / 2, connect_to_leader(&settings)).await
     {
         client = leader;
     }
 
-    let client = settings.limited(&client);
+    let client = client.with_deadline(deadline);
     let id = member_id(&client, &member).await?;
     let response = client.call(pb::MemberPromoteRequest { id }).await.inspect_err(|error| {
         let is_timeout = matches!(error, client::Error::DeadlineExceeded) || error.to_string().contains("timed out");
