@@ -18,6 +18,7 @@ mod greeting;
 mod purge;
 mod quit;
 mod signals;
+mod unknown_variables;
 
 use std::path::Path;
 use std::process::exit;
@@ -200,7 +201,12 @@ fn configure(words: &[String]) -> (Config, bool) {
             let is_container = std::process::id() == 1;
             let is_interactive =
                 !is_container && !loaded.config.is_given("log-format") && log::prefer_plain();
-            (report(words, *loaded), is_interactive)
+
+            let config = report(words, *loaded);
+            if !config.config_file.is_empty() {
+                unknown_variables::warn(&variables, &config);
+            }
+            (config, is_interactive)
         }
     }
 }
