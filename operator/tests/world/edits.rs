@@ -1,5 +1,7 @@
 //! Runs a seeded sequence of edits and crashes on a cluster, and on StatefulSets beside it.
 
+use std::collections::BTreeMap;
+
 use operator::plan::PodFailureKind;
 
 use super::flaws::{Flaw, Stage};
@@ -28,11 +30,14 @@ pub struct Edits {
     volumes: Vec<u64>,
     /// For how many turns only the StatefulSets have had a quorum.
     turns_behind: usize,
+    /// The image of each spec so far, by the number of its settings.
+    images: BTreeMap<u32, String>,
 }
 
 impl Edits {
     pub fn run(seed: u64, accidents: Accidents) {
         let mut random = Random(seed);
+        let mut random_images = Random(!seed);
         let mut edits = Self::new(seed, [1, 3, 3, 3, 5][random.below(5)]);
 
         for _ in 0..ACTIONS {
@@ -40,7 +45,8 @@ impl Edits {
                 Accidents::Misleading if random.below(2) == 0 => edits.mislead(&mut random),
                 _ => edits.act(&mut random),
             };
-            edits.cluster.record(action);
+            let image = edits.choose_image(&mut random_images);
+            edits.cluster.record(format!("{action}, image {image}"));
 
             let longest = [3, 12, 60][random.below(3)];
             edits.turns(random.below(longest) + 1);
@@ -62,7 +68,20 @@ impl Edits {
         let voters = Vec::from_iter(cluster.sim.records.keys().cloned());
         let oracles = StatefulSet::in_each_order(&voters, cluster.sim.template);
         let volumes = cluster.sim.volumes.values().map(|disk| disk.uid).collect();
-        Self { cluster, voters, oracles, volumes, turns_behind: 0 }
+        let images = BTreeMap::from([(cluster.sim.template, cluster.sim.wanted.image.clone())]);
+        Self { cluster, voters, oracles, volumes, turns_behind: 0, images }
+    }
+
+    /// Makes half of the edits change the image too. A revert returns to the image of that spec.
+    fn choose_image(&mut self, random: &mut Random) -> String {
+        let sim = &mut self.cluster.sim;
+        let image = self.images.entry(sim.template).or_insert_with(|| match random.below(2) {
+            0 => sim.wanted.image.clone(),
+            _ => format!("retcd:{}", sim.template),
+        });
+
+        sim.set_image(image);
+        image.clone()
     }
 
     /// Does one thing, and describes it.

@@ -76,7 +76,10 @@ impl Sim {
         let pod = self.pods.get(name).filter(|pod| !pod.run.is_job())?;
         let mut flaws = self.flaws.iter().filter(|flaw| flaw.affects(name));
 
-        flaws.find(|flaw| has_settings(&pod.template, flaw.settings)).map(|flaw| flaw.stage)
+        match flaws.find(|flaw| has_settings(&pod.template, flaw.settings)) {
+            Some(flaw) => Some(flaw.stage),
+            None => self.bad_images.get(&pod.release.image).copied(),
+        }
     }
 
     /// Returns the state of a pod that its settings keep from running.

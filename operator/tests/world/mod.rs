@@ -142,6 +142,8 @@ pub struct Sim {
     pub template: u32,
     newest_template: u32,
     pub flaws: Vec<Flaw>,
+    /// How far the pods with each of these images get, whatever their other settings.
+    pub bad_images: BTreeMap<String, Stage>,
     pub bad_template: Option<u32>,
     /// Only volumes of the class `fast` get a disk.
     pub class: String,
@@ -255,6 +257,7 @@ impl Sim {
             template: 0,
             newest_template: 0,
             flaws: Vec::new(),
+            bad_images: BTreeMap::new(),
             bad_template: None,
             class: "fast".to_owned(),
             bad_release: None,
@@ -361,6 +364,10 @@ impl Sim {
 
     pub fn release(&mut self, program: Program, version: &str) {
         self.wanted = images().release(program, version, None);
+    }
+
+    pub fn set_image(&mut self, image: &str) {
+        image.clone_into(&mut self.wanted.image);
     }
 
     fn next_id(&mut self) -> u64 {
