@@ -2,7 +2,7 @@
 //!
 //! - A move is recorded in the cluster's status, and then the member's pod is replaced.
 //! - No second member moves until the first is up. The first can move again, to a corrected or reverted spec.
-//! - If two moved members bring no quorum all the same, only the last keeps the spec.
+//! - If two moved members bring no quorum all the same, only the last keeps the spec. The other keeps only its image.
 //! - A member that fails moves first. The others wait for a rolling restart, which needs all voters.
 //! - Only the annotation `allow-stop` overrides this.
 
@@ -12,7 +12,7 @@ use doctor::state::Action;
 use types::quorum;
 
 use super::report::Problem;
-use super::settings::{are_unproven, can_return, is_move_pending, rejection};
+use super::settings::{are_unproven, is_as_before, is_move_pending, rejection};
 use super::step::{Doing, Note, Step, Why, doing};
 use super::world::{Member, Peer, Pod, Roster, Run, World};
 use super::{Constraints, Decision, admission, pods, problems, safety, versions};
@@ -78,15 +78,23 @@ fn is_last_moved(world: &World, member: &Member) -> bool {
 
 /// Returns the moved voter that must be up before `member` moves.
 fn awaited<'a>(world: &'a World, member: &'a Member) -> Option<&'a Member> {
-    if are_unproven(world, member) || is_last_moved(world, member) || safety::is_allowed(world, &member.name)
-    {
+    if is_last_moved(world, member) || safety::is_allowed(world, &member.name) {
         return None;
     }
 
     // A restarted member may be unable to answer peers that still trust an earlier CA.
     let suffices =
         |other: &Member| is_up(world, other) || (has_spec(world, member) && other.answer.is_some());
-    other_voters(world, member).find(|other| is_moved(world, other) && !suffices(other))
+    let mut down = other_voters(world, member).filter(|other| is_moved(world, other) && !suffices(other));
+
+    if !are_unproven(world, member) {
+        down.next()
+    } else if is_as_before(world, member) && member.release.as_ref() == Some(&world.wanted.settings.release) {
+        // It has only the spec's image, as after `take_back`, and must not get the rest while that fails elsewhere.
+        down.find(|other| !is_outdated(world, other))
+    } else {
+        None
+    }
 }
 
 /// Returns the next step in replacing a member's pod with one that has the spec. `stop` ends the current pod.
@@ -153,7 +161,8 @@ pub(super) fn take_back(world: &World) -> Option<Decision> {
     if down.iter().any(|member| member.total_delay < STALL_LIMIT) {
         return None;
     }
-    let member = down.into_iter().find(|member| !is_last_moved(world, member) && can_return(member))?;
+    let member =
+        down.into_iter().find(|member| !is_last_moved(world, member) && !is_as_before(world, member))?;
 
     let text = format!("{} returns to the settings with which it last served", member.name);
     Some(Decision::Do(pods::delete(member, member.created_pod()?), doing(Why::Starting, text)))

@@ -48,10 +48,9 @@ pub(super) fn are_unproven(world: &World, member: &Member) -> bool {
     in_pod.is_some() && in_pod != own(world, member)
 }
 
-/// Returns whether a moved member's next pod would have exactly the settings with which it last served.
-pub(super) fn can_return(member: &Member) -> bool {
-    let served_release = member.served_settings.as_ref().map(|settings| &settings.release);
-    member.has_volume() && member.release.as_ref() == served_release
+/// Returns whether the member's pod already has the member's own settings, with the last image on its volume.
+pub(super) fn is_as_before(world: &World, member: &Member) -> bool {
+    member.pod.as_ref().is_some_and(|pod| pod.settings == Some(for_pod(world, member, true)))
 }
 
 /// Returns the settings of a member's next pod. `as_before` is that of the step.

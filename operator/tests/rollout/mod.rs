@@ -237,24 +237,99 @@ fn a_member_that_does_not_answer_a_running_peer_holds_the_failing_ones() {
     assert_eq!(settings(&mut cluster), "01000");
 }
 
-/// While no peer runs, broken links show only after a second move.
+/// Returns a cluster whose members are all down. The first `returning` ones start again after 100 seconds.
+fn in_outage(size: usize, returning: usize) -> Sequence {
+    let mut cluster = settled(size);
+    for number in 1..=size {
+        cluster.sim.crash_for(&format!("demo-{number}"), if number <= returning { 30 } else { 1000 });
+    }
+
+    cluster.turns(10);
+    cluster
+}
+
+/// While no peer runs, such settings show their fault only after a second move. With a new image, both members used to
+/// keep them.
 #[test]
-fn settings_that_break_the_links_during_an_outage_stay_on_one_member() {
-    for (size, returning, expected) in [(3, 3, "010"), (5, 4, "01000")] {
-        let mut cluster = settled(size);
-        for number in 1..=size {
-            cluster.sim.crash_for(&format!("demo-{number}"), if number <= returning { 30 } else { 1000 });
+fn settings_that_reach_two_members_during_an_outage_stay_on_one() {
+    let outages = [(3, 3, "010"), (5, 4, "01000")];
+
+    for (size, returning, expected) in outages {
+        for (stage, image) in [
+            (Stage::IsIsolated, "retcd"),
+            (Stage::IsIsolated, "new"),
+            (Stage::ServesFor(2), "retcd"),
+            (Stage::ServesFor(2), "new"),
+        ] {
+            let mut cluster = in_outage(size, returning);
+            cluster.sim.edit_badly(stage);
+            cluster.sim.set_image(image);
+            cluster.turns(15);
+            assert_eq!(settings(&mut cluster).matches('1').count(), 2, "{stage:?} {image}");
+
+            assert!(cluster.turns(60).stalled().is_some());
+            assert_eq!(settings(&mut cluster), expected, "{stage:?} {image}");
+            assert!(cluster.sim.has_quorum());
+            assert_eq!(cluster.sim.world().members[0].release.as_ref().unwrap().image, image);
         }
+    }
+}
+
+/// The earlier image might not open the data, so only the user can decide to return to it.
+#[test]
+fn an_image_that_breaks_the_links_during_an_outage_stays_until_it_is_reverted_or_corrected() {
+    for (changes_settings, remedy) in [(false, "retcd"), (false, "fixed"), (true, "retcd"), (true, "fixed")] {
+        let mut cluster = in_outage(3, 3);
+        cluster.sim.bad_images.insert("new".to_owned(), Stage::IsIsolated);
+        cluster.sim.set_image("new");
+        if changes_settings {
+            cluster.sim.edit();
+        }
+        cluster.turns(60);
+
+        let pods = |sim: &Sim| ["demo-1", "demo-2", "demo-3"].map(|name| sim.pod_of(name));
+        let before = pods(&cluster.sim);
+        let status = cluster.turns(60);
+        assert!(status.stalled().is_some() && status.says("correct or revert the change"), "{status:?}");
+        assert_eq!(pods(&cluster.sim), before);
+
+        cluster.sim.set_image(remedy);
+        cluster.turns(40);
+        assert!(cluster.sim.is_as_wanted(), "{changes_settings} {remedy}");
+    }
+}
+
+#[test]
+fn a_corrected_image_repairs_a_cluster_whose_members_all_fail() {
+    for size in 1..=5 {
+        let mut cluster = settled(size);
+        cluster.sim.bad_images.insert("retcd".to_owned(), Stage::Fails(PodFailureKind::Crash));
         cluster.turns(10);
 
-        cluster.sim.edit_badly(Stage::IsIsolated);
-        cluster.turns(15);
-        assert_eq!(settings(&mut cluster).matches('1').count(), 2);
-
-        assert!(cluster.turns(60).stalled().is_some());
-        assert_eq!(settings(&mut cluster), expected);
-        assert!(cluster.sim.has_quorum());
+        cluster.sim.set_image("fixed");
+        cluster.turns(40);
+        assert!(cluster.sim.is_as_wanted(), "{size}");
     }
+}
+
+/// Members that have only been moved to an image must not wait for each other.
+#[test]
+fn new_settings_repair_several_members_that_fail_with_a_new_image() {
+    let mut cluster = in_outage(7, 0);
+    cluster.sim.set_image("new");
+    let moved = |sim: &Sim| {
+        let releases = sim.world().members.into_iter().filter_map(|member| member.release);
+        releases.filter(|release| release.image == "new").count()
+    };
+    while moved(&cluster.sim) < 3 {
+        cluster.turns(1);
+    }
+
+    outgrow_settings(&mut cluster.sim, None);
+    cluster.turns(10);
+    cluster.sim.edit();
+    cluster.turns(60);
+    assert!(cluster.sim.is_as_wanted());
 }
 
 /// The second move used to take the first back at once, because the outage counted as the first member's trial.
