@@ -11,10 +11,13 @@ mod rollout;
 mod safety;
 mod world;
 
+use std::collections::HashSet;
+use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use operator::api::Program;
-use operator::plan::{Next, PodFailureKind, RolloutSlots, Source, Step, Why};
+use operator::plan::{Next, PodFailureKind, RolloutSlots, Run, Source, Step, Why, next};
+use world::scramble::scramble;
 use world::{Random, Sim};
 
 /// The number of turns within which the cluster must reach its desired state.
@@ -31,6 +34,51 @@ fn settle(sim: &mut Sim) {
         }
     }
     panic!("it does not come to an end: {:?}\n{sim:#?}", sim.plan());
+}
+
+/// A failed assertion would stop the operator for all clusters.
+#[test]
+fn no_observed_state_fails_an_assertion_of_the_planner() {
+    let changes: [fn(&mut Sim); 5] = [
+        |sim| sim.size = 3,
+        |sim| sim.lose_volume("demo-2"),
+        |sim| sim.order(Source::Archive),
+        |sim| sim.order_member("demo-1"),
+        |sim| sim.size = 1,
+    ];
+    let mut random = Random(1);
+    let mut sim = Sim::new(1);
+    let mut steps = HashSet::new();
+
+    for change in changes {
+        settle(&mut sim);
+        change(&mut sim);
+
+        for _ in 0..30 {
+            sim.turn();
+            let observed = sim.world();
+
+            for _ in 0..20 {
+                let mut world = observed.clone();
+                for _ in 0..8 {
+                    scramble(&mut world, &mut random);
+                    if let Next::Do(step, _) = next(&world) {
+                        steps.insert(discriminant(&step));
+                    }
+                }
+            }
+        }
+    }
+
+    let asserted = [
+        Step::CreatePod { name: String::new(), run: Run::Member, voter: true, as_before: true },
+        Step::DeleteVolume { name: String::new(), uid: String::new() },
+        Step::RemoveMember { name: String::new(), id: 0 },
+        Step::Promote { name: String::new(), id: 0 },
+    ];
+    for step in asserted {
+        assert!(steps.contains(&discriminant(&step)), "no state has led to {step:?}");
+    }
 }
 
 #[test]

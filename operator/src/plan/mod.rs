@@ -25,6 +25,7 @@ mod constraints;
 #[doc(hidden)]
 pub mod copies;
 mod fencing;
+mod invariants;
 pub mod kstatus;
 pub(crate) mod last_copy;
 mod members;
@@ -133,6 +134,7 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         match rule(world).map(|decision| admission::check_switch(constraints, decision)) {
             None => {}
             Some(Decision::Do(step, doing)) => {
+                invariants::check(world, &step);
                 return match last_copy::step_obstacle(world, &step) {
                     None => Next::Do(step, doing),
                     Some(text) => Next::Wait(Doing { why: Why::Waiting, text }),

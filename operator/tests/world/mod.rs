@@ -10,6 +10,7 @@ mod neighbours;
 pub mod nodes;
 mod reconciler;
 mod reports;
+pub mod scramble;
 pub mod sequence;
 mod stateful_set;
 mod truth;
