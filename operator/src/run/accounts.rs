@@ -34,15 +34,18 @@ fn root_secret(cluster: &EtcdCluster) -> Option<String> {
 }
 
 /// Returns the candidates for the password of root: the one that was applied last, then the desired one.
-pub async fn root_password(operator: &Operator, cluster: &EtcdCluster) -> Option<Vec<String>> {
-    let mut found = Vec::new();
-    found.extend(last_password(operator, cluster).await.ok().flatten());
+pub async fn root_password(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+) -> Result<Option<Vec<String>>, Failed> {
+    let mut found = Vec::from_iter(last_password(operator, cluster).await?);
     if let Some(secret) = root_secret(cluster) {
-        let wanted = read(operator, cluster, &secret).await.ok().flatten();
+        let wanted = read(operator, cluster, &secret).await?;
         found.extend(wanted.and_then(|wanted| wanted.get("password").cloned()));
     }
+
     found.dedup();
-    Some(found).filter(|found| !found.is_empty())
+    Ok(if found.is_empty() { None } else { Some(found) })
 }
 
 /// Returns the root password that the operator applied last. It may have been applied to an earlier cluster with the

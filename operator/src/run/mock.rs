@@ -36,6 +36,8 @@ struct State {
     leaving: bool,
     /// The collection whose quota is exhausted.
     full: Option<&'static str>,
+    /// The name of an object that cannot be read.
+    unavailable: Option<&'static str>,
     /// The status with which evictions are refused.
     eviction_refusal: Option<(u16, &'static str)>,
     policy: Option<Policy>,
@@ -150,6 +152,10 @@ impl Server {
         self.state.lock().expect("the lock is not poisoned").full = collection;
     }
 
+    pub fn fail_reads(&self, name: Option<&'static str>) {
+        self.state.lock().expect("the lock is not poisoned").unavailable = name;
+    }
+
     pub fn refuse_evictions(&self, code: u16, text: &'static str) {
         self.state.lock().expect("the lock is not poisoned").eviction_refusal = Some((code, text));
     }
@@ -208,6 +214,7 @@ impl State {
         let stale =
             |old: &Value, wanted: &Value| !wanted.is_null() && *wanted != old["metadata"]["resourceVersion"];
         match (method, old) {
+            (&Method::GET, _) if self.unavailable == Some(name) => Err(503),
             (&Method::GET, Some(old)) => Ok(old),
             (&Method::DELETE, Some(old)) => {
                 let wanted = &body["preconditions"];

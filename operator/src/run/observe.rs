@@ -30,8 +30,8 @@ use crate::plan;
 use crate::plan::origins::Origins;
 use crate::plan::versions::minor;
 use crate::plan::{
-    Answer, Constraints, Grow, Member, Noted, Peer, PodFailureKind, PodState, Roster, Volume, Wanted, World,
-    report::Problem,
+    Answer, Constraints, Epoch, Grow, Member, Noted, Peer, PodFailureKind, PodState, Roster, Volume, Wanted,
+    World, report::Problem,
 };
 
 /// The Kubernetes objects of one cluster.
@@ -69,19 +69,14 @@ impl Objects {
         // the cache shortly.
         let known = operator.caches.restores.state_filter(|restore| is_for(restore, cluster));
         let is_under_way = members.iter().any(|member| member.spec.filling);
-        let restores = match known.is_empty() && !is_under_way {
-            true => Vec::new(),
-            false => {
-                let restores: Api<DeserializeGuard<EtcdRestore>> =
-                    Api::namespaced(client.clone(), &namespace);
-                restores
-                    .list(&ListParams::default())
-                    .await?
-                    .into_iter()
-                    .filter_map(|restore| restore.0.ok())
-                    .collect()
-            }
+        let restores = if known.is_empty() && !is_under_way {
+            Vec::new()
+        } else {
+            let restores: Api<DeserializeGuard<EtcdRestore>> = Api::namespaced(client.clone(), &namespace);
+            let listed = restores.list(&ListParams::default()).await?.items;
+            unreadable::restores(operator, cluster, &members, listed).await?
         };
+
         Ok(Self {
             members: members.into_iter().map(Arc::new).collect(),
             pods: own(pods.items, |pod| has_owner_named(pod, cluster)),
@@ -127,6 +122,8 @@ pub struct Seen {
     pub origins: Origins,
     pub link: Option<Arc<Link>>,
     pub cluster_id: Option<u64>,
+    /// The member list as etcd has returned it. Empty if `world.roster` is `None`.
+    pub listed: Vec<pb::Member>,
     pub credentials: Credentials,
     /// Problems that are not tied to one member.
     pub problems: Vec<Problem>,
@@ -140,113 +137,46 @@ pub async fn observe(
     material: Option<&Material>,
 ) -> Result<Seen, Failed> {
     let adopted = Adopted::find(operator, cluster).await?;
-    let mut problems: Vec<_> = adopted.problem.clone().into_iter().collect();
     let noted = noted(cluster, material);
     let credentials = Credentials::read(operator, cluster, objects, noted.epoch).await?;
+    let mut problems = Vec::from_iter(adopted.problem.clone());
     problems.extend(credentials.problems());
-    let mut members: Vec<_> = objects
-        .members
-        .iter()
-        .map(|record| member(operator, cluster, objects, &credentials, record))
-        .collect();
-    let needs_password_argument = |member: &Member| {
-        member.filling && member.pod_failure().is_some_and(|failure| failure.text.contains("empty password"))
-    };
-    if members.iter().any(needs_password_argument) {
-        operator.remember(&cluster.uid().unwrap_or_default(), |memory| memory.has_old_tools = true);
-    }
+
+    let mut members = members(operator, cluster, objects, &credentials);
+    detect_old_tools(operator, cluster, &members);
     let wanted = wanted(operator, cluster, objects, &adopted, &noted, material);
-    members.sort_by_key(|member| names::number(&cluster.name_any(), &member.name));
-    // Members of earlier epochs are not queried. The pod of a member that has just been promoted still belongs to one.
-    let is_current = |member: &Member| member.epoch == noted.epoch && !member.filling && !member.raising;
-    let speaks = |pod: &Pod| members.iter().any(|member| member.name == pod.name_any() && is_current(member));
-    let pods = objects.pods.iter().filter(|pod| speaks(pod));
-    let mut targets: Vec<_> = pods.filter_map(|pod| target(pod)).collect();
-    targets.extend(adopted.pods.iter().filter_map(target));
-    targets.sort_by(|one, other| one.name.cmp(&other.name));
+
+    let targets = targets(objects, &adopted, &members, noted.epoch);
     let link = match link(operator, cluster, targets, material).await {
         Ok(link) => link,
-        Err(text) => {
-            problems.push(Problem { reason: "MembersRefuse", message: text });
+        Err(problem) => {
+            problems.push(problem);
             None
         }
     };
-    let mut responses = match &link {
-        Some(link) => link.query().await,
-        None => Responses::default(),
-    };
-    problems.extend(discard_other_clusters(cluster, &mut responses));
-    problems.extend(alarm(cluster, &responses));
+    let (responses, state) = query(cluster, link.as_deref(), &mut problems).await;
+    add_answers(link.as_deref(), &responses, &mut members).await;
 
-    let mut state = match &link {
-        Some(link) => reports::collect(link, &responses).await,
-        None => doctor::state::Cluster::default(),
-    };
-    if responses.needs_password {
-        state.is_auth_enabled = Some(true);
-        problems.push(accounts::missing_password());
-    }
-    problems.extend(accounts::lost_authentication(cluster, state.is_auth_enabled));
-
-    for member in &mut members {
-        member.answer = responses.answers.get(&member.name).map(answer);
-    }
-    if let Some(link) = link.as_ref().filter(|_| responses.list.is_none()) {
-        reports::add_positions(link, &mut members).await;
-    }
     let mut roster = responses.list.as_ref().map(|list| roster(cluster, list, &responses, &members));
-    let cluster_id =
-        responses.list.as_ref().and_then(|list| list.header.as_ref()).map(|header| header.cluster_id);
-    if let Some(roster) = &mut roster
+    if let Some((roster, link)) = roster.as_mut().zip(link.as_ref())
         && (noted.release.as_ref() != Some(&wanted.release) || !roster.all_serve())
     {
-        roster.minor = match &link {
-            Some(link) => link.agreed_minor().await,
-            None => None,
-        };
+        roster.minor = link.agreed_minor().await;
     }
-    let is_free =
-        |volume: &PersistentVolumeClaim| !members.iter().any(|member| member.name == volume.name_any());
-    // A terminating PVC lasts as long as its pod, and may hold the last copy of the data.
-    let lasts = |volume: &PersistentVolumeClaim| {
-        let holds_it =
-            |pod: &Arc<Pod>| pod.name_any() == volume.name_any() && pod.metadata.deletion_timestamp.is_none();
-        volume.metadata.deletion_timestamp.is_none() || objects.pods.iter().any(holds_it)
-    };
-    let is_stray = |volume: &PersistentVolumeClaim| lasts(volume) && !is_copy(volume);
-    let conflicting =
-        objects.volumes.iter().filter(|volume| lasts(volume) && has_other_target(cluster, volume));
-    let mut conflicting_volumes: Vec<_> = conflicting.map(|volume| volume.name_any()).collect();
-    conflicting_volumes.sort();
 
-    let volumes = objects.volumes.iter().filter(|volume| is_free(volume));
-    let (strays, taken): (Vec<_>, Vec<_>) = volumes.partition(|volume| is_stray(volume));
-    let names =
-        |volumes: Vec<&Arc<PersistentVolumeClaim>>| volumes.iter().map(|volume| volume.name_any()).collect();
-    let (strays, taken) = (names(strays), names(taken));
-    let is_stray_pod = |name: &String| {
-        let is_member_name = names::number(&cluster.name_any(), name).is_some();
-        is_member_name && !members.iter().any(|member| member.name == *name)
-    };
-    let leaving = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
-    let pods = objects
-        .pods
-        .iter()
-        .filter(|pod| !leaving(pod))
-        .map(|pod| (pod.name_any(), pod.uid().unwrap_or_default()));
+    let (strays, taken) = volumes_without_member(objects, &members);
     let mut world = World {
         cluster: cluster.name_any(),
-        stray_pods: pods.filter(|(name, _)| is_stray_pod(name)).collect(),
+        stray_pods: stray_pods(cluster, objects, &members),
+        conflicting_volumes: conflicting_volumes(cluster, objects),
         wanted,
         noted,
         members,
         strays,
         taken,
-        conflicting_volumes,
         roster,
         state,
-        fault_age: (status::reason(cluster, "Degraded") == Some(plan::HEALTH_CHECK_FAILED))
-            .then_some(plan::FAULT_LIMIT),
+        fault_age: recorded_fault_age(cluster),
         adopted_pods: adopted.replicas,
         adoption: adopted.comparison,
         order: restore::order(cluster, objects),
@@ -257,10 +187,141 @@ pub async fn observe(
         memory.timers.update(&mut world, Instant::now())
     });
 
-    let list = responses.list.map(|list| list.members).unwrap_or_default();
-    let origins = origins::observe(operator, cluster, objects, &list);
+    let cluster_id = responses.list.as_ref().and_then(|list| list.header).map(|header| header.cluster_id);
+    let listed = responses.list.map(|list| list.members).unwrap_or_default();
+    let origins = origins::observe(operator, cluster, objects, &listed);
     let constraints = Constraints::new(&world, &origins);
-    Ok(Seen { world, constraints, origins, link, cluster_id, credentials, problems })
+    Ok(Seen { world, constraints, origins, link, cluster_id, listed, credentials, problems })
+}
+
+/// Returns the members in the order of their numbers, without their answers.
+fn members(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    objects: &Objects,
+    credentials: &Credentials,
+) -> Vec<Member> {
+    let records = objects.members.iter();
+    let mut members =
+        Vec::from_iter(records.map(|record| member(operator, cluster, objects, credentials, record)));
+
+    members.sort_by_key(|member| names::number(&cluster.name_any(), &member.name));
+    members
+}
+
+/// Remembers that a restore pod has failed because its tools need the password as an argument.
+fn detect_old_tools(operator: &Operator, cluster: &EtcdCluster, members: &[Member]) {
+    let needs_password_argument = |member: &Member| {
+        member.filling && member.pod_failure().is_some_and(|failure| failure.text.contains("empty password"))
+    };
+
+    if members.iter().any(needs_password_argument) {
+        operator.remember(&cluster.uid().unwrap_or_default(), |memory| memory.has_old_tools = true);
+    }
+}
+
+/// Returns the pods to query. Members of earlier epochs are left out, and the pod of a member that has just been promoted
+/// still belongs to one.
+fn targets(objects: &Objects, adopted: &Adopted, members: &[Member], epoch: Epoch) -> Vec<Target> {
+    let is_current = |member: &Member| member.epoch == epoch && !member.filling && !member.raising;
+    let is_queried =
+        |pod: &Pod| members.iter().any(|member| member.name == pod.name_any() && is_current(member));
+    let own = objects.pods.iter().map(|pod| &**pod).filter(|pod| is_queried(pod));
+
+    let mut targets = Vec::from_iter(own.chain(&adopted.pods).filter_map(target));
+    targets.sort_by(|one, other| one.name.cmp(&other.name));
+    targets
+}
+
+/// Asks the members for their status and their reports, and adds the problems that those show.
+async fn query(
+    cluster: &EtcdCluster,
+    link: Option<&Link>,
+    problems: &mut Vec<Problem>,
+) -> (Responses, doctor::state::Cluster) {
+    let mut responses = match link {
+        Some(link) => link.query().await,
+        None => Responses::default(),
+    };
+    problems.extend(discard_other_clusters(cluster, &mut responses));
+    problems.extend(alarm(cluster, &responses));
+
+    let mut state = match link {
+        Some(link) => reports::collect(link, &responses).await,
+        None => doctor::state::Cluster::default(),
+    };
+    if responses.needs_password {
+        state.is_auth_enabled = Some(true);
+        problems.push(accounts::missing_password());
+    }
+    problems.extend(accounts::lost_authentication(cluster, state.is_auth_enabled));
+
+    (responses, state)
+}
+
+async fn add_answers(link: Option<&Link>, responses: &Responses, members: &mut [Member]) {
+    for member in members.iter_mut() {
+        member.answer = responses.answers.get(&member.name).map(answer);
+    }
+
+    if let Some(link) = link
+        && responses.list.is_none()
+    {
+        reports::add_positions(link, members).await;
+    }
+}
+
+/// Returns whether a PVC stays. A terminating one lasts as long as its pod, and may hold the last copy of the data.
+fn lasts(objects: &Objects, volume: &PersistentVolumeClaim) -> bool {
+    let holds_it =
+        |pod: &Arc<Pod>| pod.name_any() == volume.name_any() && pod.metadata.deletion_timestamp.is_none();
+    volume.metadata.deletion_timestamp.is_none() || objects.pods.iter().any(holds_it)
+}
+
+/// Returns [`World::strays`] and [`World::taken`].
+fn volumes_without_member(objects: &Objects, members: &[Member]) -> (Vec<String>, Vec<String>) {
+    let mut strays = Vec::new();
+    let mut taken = Vec::new();
+
+    for volume in &objects.volumes {
+        let name = volume.name_any();
+        if members.iter().any(|member| member.name == name) {
+            continue;
+        }
+
+        if lasts(objects, volume) && !is_copy(volume) {
+            strays.push(name);
+        } else {
+            taken.push(name);
+        }
+    }
+    (strays, taken)
+}
+
+fn conflicting_volumes(cluster: &EtcdCluster, objects: &Objects) -> Vec<String> {
+    let conflicting =
+        objects.volumes.iter().filter(|volume| lasts(objects, volume) && has_other_target(cluster, volume));
+
+    let mut names = Vec::from_iter(conflicting.map(|volume| volume.name_any()));
+    names.sort();
+    names
+}
+
+fn stray_pods(cluster: &EtcdCluster, objects: &Objects, members: &[Member]) -> Vec<(String, String)> {
+    let is_stray = |pod: &&Arc<Pod>| {
+        let name = pod.name_any();
+        let has_member_name = names::number(&cluster.name_any(), &name).is_some();
+        let has_member = members.iter().any(|member| member.name == name);
+        has_member_name && !has_member && pod.metadata.deletion_timestamp.is_none()
+    };
+
+    objects.pods.iter().filter(is_stray).map(|pod| (pod.name_any(), pod.uid().unwrap_or_default())).collect()
+}
+
+/// Returns the least age of a fault that the status reports.
+fn recorded_fault_age(cluster: &EtcdCluster) -> Option<Duration> {
+    let is_reported = status::reason(cluster, "Degraded") == Some(plan::HEALTH_CHECK_FAILED);
+    is_reported.then_some(plan::FAULT_LIMIT)
 }
 
 /// Finds the settings of the pods that operators up to 0.7.0 have created, which hold only a fingerprint.
@@ -564,7 +625,7 @@ async fn link(
     cluster: &EtcdCluster,
     targets: Vec<Target>,
     material: Option<&Material>,
-) -> Result<Option<Arc<Link>>, String> {
+) -> Result<Option<Arc<Link>>, Problem> {
     if targets.is_empty() || (cluster.spec.tls.is_some() && material.is_none()) {
         return Ok(None);
     }
@@ -579,7 +640,10 @@ async fn link(
         tls: material.map(|material| (material.own.clone(), material.trusted.clone())),
         password: match material {
             Some(Material { is_root: true, .. }) => None,
-            _ => accounts::root_password(operator, cluster).await,
+            _ => accounts::root_password(operator, cluster).await.map_err(|failed| Problem {
+                reason: "StepFailed",
+                message: format!("Reading the password of root failed: {failed}"),
+            })?,
         },
     };
     if let Some(link) =
@@ -587,7 +651,9 @@ async fn link(
     {
         return Ok(Some(link));
     }
-    let link = Arc::new(Link::open(config, &operator.settings.scratch_dir.join(&uid)).await?);
+
+    let opened = Link::open(config, &operator.settings.scratch_dir.join(&uid)).await;
+    let link = Arc::new(opened.map_err(|message| Problem { reason: "MembersRefuse", message })?);
     operator.remember(&uid, |memory| memory.link = Some(link.clone()));
     Ok(Some(link))
 }

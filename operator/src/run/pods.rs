@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use client::proto::etcdserverpb as pb;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
@@ -106,7 +105,7 @@ impl StepContext<'_> {
         let own = Own {
             name: &record.name_any(),
             begins: run == Run::First && record.spec.start == Start::New && !self.seen.world.is_born(),
-            initial_cluster: &self.initial_cluster(record, run).await,
+            initial_cluster: &self.initial_cluster(record, run),
             directory: record.spec.directory.as_deref().unwrap_or(DATA_DIR),
             run,
             voter,
@@ -130,7 +129,7 @@ impl StepContext<'_> {
     /// Returns the value of `--initial-cluster`. A member that joins with an empty volume uses this list to find the
     /// cluster. A member that restarts as a single-member cluster uses it to check whether the other members are still
     /// running.
-    async fn initial_cluster(&self, record: &EtcdMember, run: Run) -> String {
+    fn initial_cluster(&self, record: &EtcdMember, run: Run) -> String {
         let own = self.peer_url(&record.name_any());
         let mut pairs = vec![format!("{}={own}", record.name_any())];
         if run == Run::Alone {
@@ -138,14 +137,11 @@ impl StepContext<'_> {
             let others = others.filter(|other| *other != record.name_any());
             pairs.extend(others.map(|other| format!("{other}={}", self.peer_url(&other))));
         }
-        if run == Run::First
-            && record.spec.start == Start::Join
-            && let Ok(client) = self.client()
-            && let Ok(list) = client.call(pb::MemberListRequest { linearizable: true }).await
-        {
+        // Without a quorum the list is empty. A member that has no data then exits, and its pod is created again.
+        if run == Run::First && record.spec.start == Start::Join {
             // Use each peer's member ID as its name in `--initial-cluster`. The names must be unique, and members of an
             // adopted StatefulSet may all have the same name.
-            let others = list.members.iter().filter(|peer| !peer.peer_ur_ls.contains(&own));
+            let others = self.seen.listed.iter().filter(|peer| !peer.peer_ur_ls.contains(&own));
             pairs.extend(
                 others.flat_map(|peer| peer.peer_ur_ls.iter().map(|url| format!("{:x}={url}", peer.id))),
             );

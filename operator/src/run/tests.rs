@@ -2,6 +2,7 @@
 
 mod admission;
 mod drift;
+mod failed_calls;
 mod metadata;
 mod unreadable;
 mod volumes;

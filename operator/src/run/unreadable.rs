@@ -19,7 +19,7 @@ use super::context::Operator;
 use super::metrics::Metrics;
 use super::observe::is_of;
 use super::{Failed, log, status};
-use crate::api::{EtcdCluster, EtcdMember};
+use crate::api::{EtcdCluster, EtcdMember, EtcdRestore};
 use crate::plan::report::Finding;
 
 const REASON: &str = "Unreadable";
@@ -89,16 +89,44 @@ pub async fn members(
     for member in listed.into_iter().filter(|member| is_of(member, cluster)) {
         match member.0 {
             Ok(member) => members.push(member),
-            Err(invalid) => {
-                let text = describe::<EtcdMember>(&invalid);
-                let namespace = cluster.namespace().unwrap_or_default();
-                operator.counters.cluster(&namespace, &cluster.name_any(), &findings(&text));
-                write_status(operator, cluster, &text).await?;
-                return Err(Failed::Other(text));
-            }
+            Err(invalid) => return Err(halt(operator, cluster, describe::<EtcdMember>(&invalid)).await),
         }
     }
     Ok(members)
+}
+
+/// Returns the readable restores. Fails if one that is being downloaded is unreadable, because it would otherwise count as
+/// cancelled, and its PVC would be deleted. Any other has no effect, and the watch reports it.
+pub async fn restores(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+    listed: Vec<DeserializeGuard<EtcdRestore>>,
+) -> Result<Vec<EtcdRestore>, Failed> {
+    let filling = || members.iter().filter(|member| member.spec.filling && !member.spec.leaving);
+    let mut restores = Vec::new();
+
+    for restore in listed {
+        match restore.0 {
+            Ok(restore) => restores.push(restore),
+            Err(invalid) if filling().any(|member| member.spec.restore == invalid.metadata.uid) => {
+                return Err(halt(operator, cluster, describe::<EtcdRestore>(&invalid)).await);
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(restores)
+}
+
+/// Reports why the cluster is not reconciled, and returns the error that ends the reconcile.
+async fn halt(operator: &Operator, cluster: &EtcdCluster, text: String) -> Failed {
+    let namespace = cluster.namespace().unwrap_or_default();
+    operator.counters.cluster(&namespace, &cluster.name_any(), &findings(&text));
+
+    match write_status(operator, cluster, &text).await {
+        Ok(_) => Failed::Other(text),
+        Err(failed) => failed,
+    }
 }
 
 fn describe<K: Resource<DynamicType = ()>>(invalid: &InvalidObject) -> String {

@@ -36,17 +36,27 @@ pub async fn examine(
     let mut options = client::Options::new(urls);
     let tls = link.tls();
     if cluster.spec.tls.is_some() {
-        let connector = tls::Connector::new(&tls, &["h2"], std::sync::Arc::new(|_| {}));
-        options.tls = connector.ok();
+        options.tls = Some(connector(&tls)?);
     }
     if let Some(password) = link.password() {
         options.credentials = client::Credentials::Password { name: "root".to_owned(), password };
     }
-    let choice = Choice::new(&SECTIONS.map(str::to_owned), &[]).unwrap_or_default();
+    let choice = checks();
     let plan = Plan { choice: choice.clone(), upgrade_to: Some(format!("3.{minor}")), ..Plan::default() };
     let observed = gather(Access { options, tls, patience: REQUEST_TIMEOUT }, &plan).await;
     let members = world.roster.as_ref().map_or(0, |roster| roster.peers.len());
     judge(&observed, &choice, members, minor)
+}
+
+fn checks() -> Choice {
+    Choice::new(&SECTIONS.map(str::to_owned), &[]).expect("the doctor has these sections")
+}
+
+fn connector(settings: &tls::Settings) -> Result<tls::Connector, Problem> {
+    tls::Connector::new(settings, &["h2"], std::sync::Arc::new(|_| {})).map_err(|error| Problem {
+        reason: "StepFailed",
+        message: format!("Checking the members before the version change failed: {error}"),
+    })
 }
 
 async fn is_known(host: Option<&String>) -> bool {
@@ -85,8 +95,17 @@ mod tests {
 
     #[test]
     fn unchecked_members_block_the_upgrade() {
-        let problem =
-            judge(&Observed::default(), &Choice::default(), 3, 7).expect_err("the upgrade is blocked");
+        let problem = judge(&Observed::default(), &checks(), 3, 7).expect_err("the upgrade is blocked");
         assert!(problem.message.contains("only 0 of 3 members"), "{}", problem.message);
+    }
+
+    /// The status used to blame the members' DNS names.
+    #[test]
+    fn an_unreadable_certificate_is_reported_as_such() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/missing.crt").to_owned();
+        let settings = tls::Settings { cert_file: file.clone(), key_file: file, ..tls::Settings::default() };
+
+        let Err(problem) = connector(&settings) else { panic!("the file is missing") };
+        assert!(problem.message.contains("missing.crt"), "{}", problem.message);
     }
 }

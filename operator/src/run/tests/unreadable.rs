@@ -64,6 +64,27 @@ async fn an_unreadable_member_keeps_its_pod_and_is_reported_once() {
     assert_eq!((server.all("pods"), server.all("etcdclusters")), (pods, clusters));
 }
 
+/// Such a restore used to count as cancelled, and its download was deleted.
+#[tokio::test]
+async fn a_restore_that_becomes_unreadable_keeps_its_pod_and_its_pvc() {
+    let server = server(json!({"restore": {"url": "s3://b/p"}}));
+    assert!(reconcile_once(&server).await);
+
+    let spec = json!({"cluster": "demo", "toRevision": 1e30});
+    server.put("etcdrestores", json!({"metadata": {"name": "back", "namespace": "shop"}, "spec": spec}));
+    let uid = &server.all("etcdrestores")["back"]["metadata"]["uid"];
+    server.change("etcdmembers", "demo-1", &json!({"spec": {"restore": uid}}));
+    let objects = || ["etcdmembers", "pods", "persistentvolumeclaims"].map(|kind| server.all(kind));
+    let before = objects();
+
+    assert!(!reconcile_once(&server).await);
+    assert_eq!(objects(), before);
+    assert!(condition(&server, "Degraded").1.contains("cannot read the EtcdRestore back"));
+
+    server.remove("etcdrestores", "back");
+    assert!(reconcile_once(&server).await);
+}
+
 const DEGRADED: &str = "retcd_operator_cluster_degraded{etcd_namespace=\"shop\",etcd_cluster=\"demo\"} 1\n";
 
 #[tokio::test]
