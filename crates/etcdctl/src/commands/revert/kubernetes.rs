@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use client::Client;
 use client::proto::mvccpb::KeyValue;
+use client::{Client, Error};
 use history::{Keys, Scope, Selector, count_keys, decode_object, escaped};
 
 use super::plan::{Change, Controllers, Plan};
@@ -141,7 +141,7 @@ pub async fn check_namespaces(
 }
 
 /// Describes a Namespace or a CRD that the plan would delete without all of its objects.
-pub async fn find_orphans(client: &Client, plan: &Plan, scope: &Scope) -> Result<Option<String>, Failure> {
+pub async fn find_orphans(client: &Client, plan: &Plan, scope: &Scope) -> Result<Option<String>, Error> {
     let deleted: BTreeSet<_> =
         plan.changes.iter().filter(|change| change.then.is_none()).map(|change| &change.key).collect();
 
@@ -150,7 +150,7 @@ pub async fn find_orphans(client: &Client, plan: &Plan, scope: &Scope) -> Result
         let cluster_root =
             |key: &Bytes| scope.roots.locate(key).map(|object| object.cluster_root().to_owned());
         let is_left = |other: &Bytes| !deleted.contains(other) && cluster_root(other) == cluster_root(key);
-        if super::live::current(client, &contents).await?.keys().any(is_left) {
+        if super::live::sample(client, &contents, usize::MAX).await?.keys().any(is_left) {
             return Ok(Some(format!("this would delete {} and leave other objects in it", escaped(key))));
         }
     }

@@ -74,7 +74,8 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let total = plan.changes.len();
     plan.show(&scope, is_json, consent, true);
     // The user may lack the permission to read beyond the prefix.
-    if let Ok(Some(problem)) = kubernetes::find_orphans(&without_timeout, &plan, &scope).await {
+    let orphans = kubernetes::find_orphans(&without_timeout, &plan, &scope).await;
+    if let Some(problem) = live::unless_denied(orphans)? {
         eprintln!("Warning: {problem}.");
     }
 

@@ -142,6 +142,12 @@ fn an_undo_leaves_no_object_without_its_namespace_or_definition() -> anyhow::Res
         let printed = expect(&member, code, &format!("backup {command} --prefix={definitions} --dry-run"))?;
         assert_has(&printed, "leave other objects in it");
     }
+
+    // Only the read of the definition's objects exceeds the limit.
+    expect(&member, 0, &format!("put /registry/example.com/things/large {}", "x".repeat(20_000)))?;
+    let revert = format!("backup revert --to-revision=4 --prefix={definitions} --yes --max-recv-bytes=10000");
+    assert_has(&expect(&member, 1, &revert)?, "- /registry/apiextensions.k8s.io/");
+    assert_has(&expect(&member, 0, &format!("get {definitions} --prefix"))?, "things.example.com");
     Ok(())
 }
 

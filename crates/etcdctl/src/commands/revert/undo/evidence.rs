@@ -57,17 +57,17 @@ impl Evidence {
         Ok(Self { dir: scratch.join("..").canonicalize().map_err(failed)?, named, ..Self::default() })
     }
 
-    pub fn has_snapshot_of(&self, member_id: u64) -> bool {
-        self.files(SNAPSHOT_EXTENSION).iter().any(|path| {
+    pub fn has_snapshot_of(&self, member_id: u64) -> Result<bool, Failure> {
+        Ok(self.files(&[SNAPSHOT_EXTENSION])?.iter().any(|path| {
             !is_private(path) || Snapshot::open(path, "").is_ok_and(|snapshot| snapshot.has_member(member_id))
-        })
+        }))
     }
 
     /// Finds the earlier snapshots of the same history, and keeps the file `part` unless it adds nothing to them.
     pub fn add_snapshot(&mut self, part: &Path) -> Result<Snapshot, Failure> {
         let new = Snapshot::open(part, NEW_SNAPSHOT)?;
         let mut outdated = Vec::new();
-        for path in self.files(SNAPSHOT_EXTENSION) {
+        for path in self.files(&[SNAPSHOT_EXTENSION])? {
             let is_named = self.named.contains(&path);
             let compared = is_private(&path).then(|| SharedFile::open(&path).ok()).flatten();
             match compare(&path, &new) {
@@ -123,7 +123,7 @@ impl Evidence {
     ) -> Result<(), Failure> {
         source.open_new_segments().map_err(failed)?;
         let mut continued = None;
-        for copy in self.files(WAL_EXTENSION) {
+        for copy in self.files(&[WAL_EXTENSION])? {
             if !is_private(&copy) || !trial::wal_owner(&copy).is_ok_and(|owner| owner.cluster.0 == cluster_id)
             {
                 continue;
@@ -190,10 +190,12 @@ impl Evidence {
     /// Lists the files that remain. Those that this command has not used may be the evidence of another accident.
     /// The plugin lists them itself, and says how to delete their volume.
     pub fn remaining(&self) -> String {
-        let files = [SNAPSHOT_EXTENSION, WAL_EXTENSION].map(|extension| self.files(extension)).concat();
-        if files.is_empty() || plugin::is_caller() {
-            return String::new();
-        }
+        let files = match self.files(&[SNAPSHOT_EXTENSION, WAL_EXTENSION]) {
+            _ if self.dir.as_os_str().is_empty() || plugin::is_caller() => return String::new(),
+            Ok(files) if files.is_empty() => return String::new(),
+            Ok(files) => files,
+            Err(failure) => return format!("Warning: {}\n", failure.text.unwrap_or_default()),
+        };
 
         let mut text = "These files are kept. They hold all data, including Secrets.\n".to_owned();
         let mut used = self.used_snapshots();
@@ -212,14 +214,12 @@ impl Evidence {
         text
     }
 
-    /// Returns this user's files of one kind.
-    fn files(&self, extension: &str) -> Vec<PathBuf> {
-        let entries = self.dir.read_dir().into_iter().flatten().flatten();
-        let paths = BTreeSet::from_iter(entries.map(|entry| entry.path()));
-        paths
-            .into_iter()
-            .filter(|path| path.extension() == Some(extension.as_ref()) && is_saved(path))
-            .collect()
+    /// Returns this user's files of these kinds.
+    fn files(&self, extensions: &[&str]) -> Result<BTreeSet<PathBuf>, Failure> {
+        let failure = |error| failed(format!("cannot list the files in {}: {error}", self.dir.display()));
+        let listed = self.dir.read_dir().and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(failure)?;
+        let has_kind = |path: &Path| extensions.iter().any(|one| path.extension() == Some(one.as_ref()));
+        Ok(listed.iter().map(|entry| entry.path()).filter(|path| has_kind(path) && is_saved(path)).collect())
     }
 
     fn new_path(&self, revision: i64, extension: &str) -> PathBuf {
@@ -295,4 +295,17 @@ fn bytes_of(path: &Path) -> u64 {
 
 pub fn quoted(path: &Path) -> String {
     shell_word(path.as_os_str().as_encoded_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_listing_is_not_taken_for_an_empty_directory() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let evidence = Evidence { dir: file.path().to_owned(), ..Evidence::default() };
+        assert!(evidence.has_snapshot_of(1).is_err());
+        assert!(evidence.remaining().starts_with("Warning: cannot list the files in /"));
+    }
 }

@@ -142,7 +142,7 @@ impl Sources {
                     && snapshot.revision >= undone.last
                     && snapshot.has_member(header.member_id)
             });
-            let is_useful = purpose == Purpose::Restore || self.evidence.has_snapshot_of(header.member_id);
+            let is_useful = purpose == Purpose::Restore || self.evidence.has_snapshot_of(header.member_id)?;
             let wants_snapshot = self.has_files() || (self.archive.is_none() && is_useful);
             if wants_snapshot && !has_revisions {
                 current = Some(self.save(cluster, dir).await);
