@@ -40,7 +40,7 @@ fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
     let is_transient =
         (deletion.object.is_some() || !deletion.has_value()) && scope.is_any_of(&deletion.key, &TRANSIENT);
     let is_released = deletion.is_lock && (deletion.has_expired || !deletion.is_bulk);
-    is_transient || is_released || (deletion.has_expired && !scope.includes_expired && !deletion.is_repeated)
+    is_transient || is_released || (deletion.has_expired && !scope.includes_expired)
 }
 
 fn may_lose_volume(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {

@@ -40,8 +40,7 @@ pub struct Deletion {
     pub(crate) unknown_until: Option<i64>,
     /// For a deletion that is still under way, the WAL entry with which it began.
     pub(crate) requested_at: Option<i64>,
-    /// Whether only a WAL has an earlier deletion of the key, with another value, UID or use of a lease. It is not listed.
-    pub is_repeated: bool,
+    pub(crate) is_created_in_wal: bool,
     /// The edits that may have marked the key for its deletion.
     pub(crate) edits: Edits,
     pub is_churn: bool,
@@ -59,8 +58,7 @@ pub struct Deletion {
     pub(crate) updates: Vec<(i64, Value)>,
     /// The revision from which the same object exists again.
     pub(crate) undone: Option<i64>,
-    pub(crate) identity: Option<u32>,
-    pub(crate) has_lease: bool,
+    pub identity: Option<u32>,
     pub has_expired: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
@@ -89,7 +87,7 @@ impl Deletion {
             edits: if may_be_marked(scope, &before, object.as_ref()) { edits } else { Edits::default() },
             object,
             is_lock: churn::is_lock(&before),
-            has_lease: before.lease != 0,
+            is_created_in_wal: (Revisions::at_wal_index(1)..0).contains(&before.create_revision),
             value: Some(Value::InMemory(Box::new(before))),
             ..Self::default()
         }
@@ -130,6 +128,11 @@ impl Deletion {
     /// Orders the deletions of all sources in time.
     pub fn sequence(&self) -> (i64, i64) {
         self.sequence_at(self.began)
+    }
+
+    /// Orders the deletions of one key, even if a beginning is unknown.
+    pub fn end(&self) -> (i64, i64) {
+        self.sequence_at(self.ended.or(self.undone).unwrap_or(i64::MAX))
     }
 
     fn sequence_at(&self, revision: i64) -> (i64, i64) {
@@ -195,11 +198,7 @@ impl Deletion {
     fn is_in_effect_at(&self, other: &Self) -> bool {
         (self.sequence() <= other.sequence() || !(self.is_dated() || self.is_in_gap))
             && self.requested_at.is_none_or(|request| request <= other.began)
-            && self.undone.is_none_or(|undone| other.sequence() < (undone, 0))
-    }
-
-    fn is_over_before(&self, other: &Self) -> bool {
-        self.ended.or(self.undone).is_some_and(|end| self.sequence_at(end) < other.sequence())
+            && self.undone.is_none_or(|undone| other.sequence() < self.sequence_at(undone))
     }
 }
 
@@ -278,7 +277,7 @@ impl Deletions {
         let find = |deletion: &Deletion| {
             let keys = self.scope.roots.locate(&deletion.key)?.container_keys();
             keys.filter_map(|key| by_key.get(key.as_bytes())).find_map(|indexes| {
-                let over = indexes.partition_point(|index| self.all[*index].is_over_before(deletion));
+                let over = indexes.partition_point(|index| self.all[*index].end() < deletion.sequence());
                 indexes.get(over).copied().filter(|index| self.all[*index].is_in_effect_at(deletion))
             })
         };
@@ -308,6 +307,7 @@ impl Deletions {
                 indexes.entry(key).or_default().push(index);
             }
         }
+        indexes.values_mut().for_each(|same| same.sort_by_key(|index| self.all[*index].end()));
         indexes
     }
 }

@@ -56,10 +56,9 @@ pub struct Incident {
     pub(crate) terminating: Vec<Bytes>,
     /// How many of the missing keys were meant to last, unlike Pods, Jobs and what they own.
     pub missing_lasting: usize,
-    /// Whether each key exists again with its old value or UID, and hides no earlier deletion.
+    /// Whether each key exists again with its old value or UID.
     pub(crate) is_undone: bool,
     pub is_in_gap: bool,
-    is_repeated: bool,
     pub is_verified: bool,
     /// The start of the journal or the end of a gap, if it is so close that the incident may have earlier deletions.
     pub may_begin_by: Option<i64>,
@@ -95,10 +94,6 @@ impl Incident {
             (
                 self.is_in_gap && !is_from_wal,
                 "These revisions are a gap. The values may be outdated, and keys that were rightly deleted return too.",
-            ),
-            (
-                self.is_repeated,
-                "Some keys were deleted before too. Only `history --diff` shows those values.",
             ),
             (self.may_begin_by.is_some(), "It may have begun earlier, in revisions that the sources lack."),
             (!self.is_verified, Suggestion::UNVERIFIED),
@@ -293,9 +288,8 @@ impl Deletions {
             missing_lasting: members.iter().filter(|one| is_missing(&one.key) && is_lasting(one)).count(),
             under_way: terminating.len(),
             terminating,
-            is_undone: members.iter().all(|member| is_back(member) && !member.is_repeated),
+            is_undone: members.iter().all(|member| is_back(member)),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
-            is_repeated: members.iter().any(|member| member.is_repeated),
             is_verified: journal.doubt_about(revisions).is_none(),
             may_begin_by: self.may_begin_by(run, journal).filter(|revision| *revision > 1),
         }

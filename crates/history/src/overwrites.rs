@@ -104,10 +104,8 @@ pub(crate) fn kept_helm_record(journal: &Journal, revision: i64) -> Option<Overw
     let index = journal.entries.binary_search_by_key(&revision, |entry| entry.revisions.first).ok()?;
     let key = &journal.entries[index].edits.iter().find(|edit| helm::Record::of(&edit.key).is_some())?.key;
     let kept = journal.end.keys.get(key).filter(|version| version.create_revision < revision)?;
-    Some(Overwrites {
-        keys: vec![key.clone()],
-        revisions: Revisions { first: revision, last: kept.record.main },
-    })
+    let revisions = Revisions { first: revision, last: kept.record.main };
+    Some(Overwrites { keys: vec![key.clone()], revisions })
 }
 
 /// Returns whether the updates of such a key are ordinary work.

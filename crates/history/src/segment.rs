@@ -136,15 +136,8 @@ impl Version {
             Some(old) if is_edit(old) => old.edits.and(record.main),
             Some(old) => old.edits,
         };
-        Self {
-            record,
-            create_revision: kv.create_revision,
-            lease: kv.lease,
-            edits,
-            identity,
-            object,
-            value: None,
-        }
+        let KeyValue { create_revision, lease, .. } = *kv;
+        Self { record, create_revision, lease, edits, identity, object, value: None }
     }
 
     pub fn is_terminating(&self) -> bool {

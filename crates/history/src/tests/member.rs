@@ -27,6 +27,8 @@ pub struct Member {
     dir: tempfile::TempDir,
     wal: wal::Wal,
     machine: Replayer,
+    /// The lease of each key's last put.
+    leases: BTreeMap<Bytes, i64>,
 }
 
 impl Member {
@@ -38,7 +40,7 @@ impl Member {
         let backend = open_temporary(&dir.path().join("db")).unwrap();
         let machine = Replayer::open(backend, Settings::offline(CompatVersion::V3_5)).unwrap();
 
-        let mut member = Self { states: vec![State::new(); 2], dir, wal, machine };
+        let mut member = Self { states: vec![State::new(); 2], dir, wal, machine, leases: BTreeMap::new() };
         member.commit(&membership::version_change(CompatVersion::V3_5.cluster_version()));
         member
     }
@@ -65,10 +67,35 @@ impl Member {
         let actual = state.get(key.as_bytes()).map_or(0, |(_, revision)| *revision);
         if expected.is_none_or(|expected| expected == actual) {
             state.remove(key.as_bytes());
+            self.leases.remove(key.as_bytes());
             state.extend(value.map(|value| (bytes(key), (bytes(value), self.revision() + 1))));
         }
 
         self.commit(&transaction(key, value, expected));
+        self.record(state);
+    }
+
+    pub fn put_with_lease(&mut self, key: &str, value: &str, lease: i64) {
+        let mut state = self.state().clone();
+        state.insert(bytes(key), (bytes(value), self.revision() + 1));
+        self.leases.insert(bytes(key), lease);
+
+        let put = pb::PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() };
+        self.commit(&InternalRaftRequest { put: Some(put), ..Default::default() });
+        self.record(state);
+    }
+
+    pub fn grant(&mut self, id: i64) {
+        let grant = pb::LeaseGrantRequest { id, ttl: 1000 };
+        self.commit(&InternalRaftRequest { lease_grant: Some(grant), ..Default::default() });
+    }
+
+    pub fn revoke(&mut self, id: i64) {
+        let mut state = self.state().clone();
+        state.retain(|key, _| self.leases.get(key) != Some(&id));
+
+        let revoke = pb::LeaseRevokeRequest { id };
+        self.commit(&InternalRaftRequest { lease_revoke: Some(revoke), ..Default::default() });
         self.record(state);
     }
 
@@ -129,6 +156,10 @@ impl Member {
 
     pub fn search_wal_beside(&mut self, snapshots: Vec<&Snapshot>) -> Findings {
         self.compact();
+        self.search_wal_without_compacting(snapshots)
+    }
+
+    pub fn search_wal_without_compacting(&mut self, snapshots: Vec<&Snapshot>) -> Findings {
         let current = self.snapshot();
         let mut findings = self.search(&Sources { current: Some(&current), snapshots, ..Sources::default() });
         let scratch = tempfile::tempdir().unwrap();

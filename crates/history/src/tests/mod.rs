@@ -2,6 +2,7 @@
 
 mod journal;
 mod member;
+mod parity;
 mod wal_only;
 
 use proptest::prelude::*;

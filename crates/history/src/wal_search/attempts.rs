@@ -169,12 +169,15 @@ impl Attempt {
         !matches!(self.effect, Effect::Put { checksum: Some(_), may_begin_deletion: false, .. })
     }
 
-    /// Returns the modification revision that the client expected the key to have.
+    /// Returns the modification revision that the client expected the key to have. It is 0 for an absent key.
     pub fn expected_revision(&self) -> Option<i64> {
-        let is_expectation = |condition: &&Condition| {
-            condition.target == CompareTarget::Mod && condition.result == CompareResult::Equal
-        };
-        self.conditions.iter().find(is_expectation).map(|condition| condition.operand)
+        let mut equalities = self.conditions.iter().filter(|one| one.result == CompareResult::Equal);
+        equalities.find_map(|one| match (one.target, one.operand) {
+            (CompareTarget::Mod, _) | (CompareTarget::Create | CompareTarget::Version, 0) => {
+                Some(one.operand)
+            }
+            _ => None,
+        })
     }
 }
 

@@ -16,7 +16,6 @@ use std::path::Path;
 
 use attempts::Attempts;
 use bounds::RevisionBounds;
-use bytes::Bytes;
 use replay::Replay;
 use scratch::Space;
 
@@ -84,7 +83,8 @@ impl Findings {
             (key, inference::effective(all, &bounds, is_older, self.journal.has_key(key)))
         });
         let journal = Journal::of(replay.run(effective, Purpose::Restore).await?);
-        self.merge(find_deletions(&journal, scope, &Query::of(query.selection.clone(), None))?, &bounds);
+        let from_wal = find_deletions(&journal, scope, &Query::of(query.selection.clone(), None))?;
+        self.merge(from_wal, &bounds, bounds.lowest_at(last_read + 1));
         self.find_incidents(query);
 
         self.coverage.problems.extend(problems.iter().cloned());
@@ -98,67 +98,62 @@ impl Findings {
         Ok(())
     }
 
-    /// Adds the WAL's last deletion of each key, unless the journal has it exactly. No command could select an earlier one.
-    fn merge(&mut self, from_wal: Vec<Deletion>, bounds: &RevisionBounds) {
-        let mut by_key = group(std::mem::take(&mut self.deletions.all));
-        for (key, mut earlier) in group(from_wal) {
-            let known = by_key.entry(key.clone()).or_default();
-            let requested = earlier.pop_if(|last| last.is_open());
-            if let Some(open) = known.last_mut().filter(|last| last.is_open() && !last.is_dated()) {
-                open.requested_at = requested.map(|request| request.began);
+    /// Adds each of the WAL's deletions, unless the journal has it exactly. If that is uncertain, both are listed.
+    /// The WAL reaches at least to the revision before `first_unread`.
+    fn merge(&mut self, from_wal: Vec<Deletion>, bounds: &RevisionBounds, first_unread: i64) {
+        let mut by_key = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
+        self.deletions.all.drain(..).for_each(|one| by_key.entry(one.key.clone()).or_default().0.push(one));
+        from_wal.into_iter().for_each(|one| by_key.entry(one.key.clone()).or_default().1.push(one));
+
+        let mut merged = Vec::new();
+        for (key, (mut known, mut found)) in by_key {
+            if let Some(request) = found.pop_if(|last| last.is_open())
+                && let Some(open) = known.iter_mut().rfind(|one| one.identity == request.identity)
+                && !open.is_dated()
+            {
+                open.requested_at = Some(request.began);
             }
 
             // A key that is older than a request has survived it.
             let now = self.journal.end.keys.get(&key);
-            earlier.retain(|deletion| {
-                deletion
-                    .ended
-                    .is_some_and(|end| now.is_none_or(|now| now.create_revision >= bounds.lowest_at(end)))
-            });
-            let Some(last) = earlier.pop() else { continue };
+            let has_removed = |end| now.is_none_or(|now| now.create_revision >= bounds.lowest_at(end));
+            found.retain(|deletion| deletion.ended.is_some_and(has_removed));
 
-            if let Some(unknown) = bounds.unknown_at(last.began)
-                && known.last().is_none_or(|other| other.began <= unknown.last && other.ended.is_some())
-            {
+            // Both sources have the key's last deletions, so they are paired from the newest.
+            let mut undated = Vec::from_iter(known.extract_if(.., |one| !one.is_dated()));
+            let read = known.iter().filter(|one| one.ended.is_some_and(|end| end < first_unread));
+            let mut exact = Vec::from_iter(read.map(|one| (one.began, one.identity)));
+            for deletion in found.into_iter().rev() {
+                let unknown = bounds.unknown_at(deletion.began);
+                let twin = exact.pop_if(|(began, identity)| {
+                    unknown.is_none_or(|unknown| unknown.last < *began)
+                        && (deletion.identity == *identity || !deletion.has_value())
+                });
+                let (None, Some(unknown)) = (twin, unknown) else { continue };
+
                 // A doubted value needs --allow-unverified, which only an undo of its revisions checks.
                 let is_trusted = self.journal.doubt_about(unknown).is_none();
-                // Before several deletions, or with another UID or use of a lease, the snapshot has another one's value.
-                let is_copy = |other: &Deletion| {
-                    let has_other_uid = other.uid().zip(last.uid()).is_some_and(|(old, new)| old != new);
-                    has_other_uid || (last.has_value() && last.has_lease != other.has_lease)
-                };
-                let is_same = |other: &Deletion| !other.is_in_gap || (earlier.is_empty() && !is_copy(other));
-                let undated = known.pop_if(|other| {
-                    is_trusted && is_same(other) && !other.is_dated() && unknown.contains(other.began)
+                let position = undated.iter().rposition(|one| {
+                    is_trusted && unknown.contains(one.began) && self.may_replace(one, &deletion)
                 });
-
-                let mut deletion = last.unverified(undated, unknown.last);
-                deletion.undone =
-                    now.filter(|now| Some(now.identity) == deletion.identity).map(|now| now.create_revision);
-                known.push(deletion);
-            } else if last.has_value() {
-                // The journal's deletion may be a later one, for example after the end of a saved WAL.
-                earlier.push(last);
+                let mut added = deletion.unverified(position.map(|at| undated.remove(at)), unknown.last);
+                let back = now.filter(|now| Some(now.identity) == added.identity);
+                added.undone = back.map(|now| now.create_revision).or(added.undone);
+                known.push(added);
             }
-
-            let is_repeated = earlier.iter().any(|hidden| {
-                let content = (hidden.identity, hidden.has_lease);
-                let is_listed = known.iter().any(|other| (other.identity, other.has_lease) == content);
-                let is_ordinary = is_churn(&self.deletions.scope, hidden, hidden);
-                !is_listed && !is_ordinary && bounds.unknown_at(hidden.began).is_some()
-            });
-            if let Some(last) = known.last_mut() {
-                last.is_repeated = is_repeated;
-            }
+            merged.extend(known.into_iter().chain(undated));
         }
-        self.deletions.extend(by_key.into_values().flatten().collect());
+        self.deletions.extend(merged);
     }
-}
 
-fn group(deletions: Vec<Deletion>) -> BTreeMap<Bytes, Vec<Deletion>> {
-    let mut by_key = BTreeMap::<_, Vec<_>>::new();
-    for deletion in deletions {
-        by_key.entry(deletion.key.clone()).or_default().push(deletion);
+    /// Returns whether the WAL's deletion may take the place of one that the journal could not date.
+    fn may_replace(&self, undated: &Deletion, found: &Deletion) -> bool {
+        // Without a UID, a put may have created a copy unseen. The original must not become churn with it.
+        let would_hide = !undated.is_churn && is_churn(&self.deletions.scope, found, found);
+        let is_same = match undated.uid().zip(found.uid()) {
+            Some((old, new)) => old == new,
+            None => !found.is_created_in_wal && !would_hide,
+        };
+        is_same && undated.ended.is_some() && undated.requested_at.is_none()
     }
-    by_key
 }

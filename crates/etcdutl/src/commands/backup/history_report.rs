@@ -264,10 +264,12 @@ impl Report<'_> {
     #[doc(hidden)]
     pub fn wal_record(&self) -> Option<Object> {
         let Findings { deletions, incidents, journal, wal_problems, .. } = self.findings;
-        let missing = deletions.all.iter().filter(|one| one.is_unverified() && !journal.has_key(&one.key));
-        let keys = |has_value: bool| {
-            let listed = missing.clone().filter(|one| !one.is_churn && one.has_value() == has_value);
-            texts(&Vec::from_iter(listed.map(|one| BASE64_STANDARD.encode(&one.key))))
+        let listed = deletions.all.iter().filter(|one| one.is_unverified() && !one.is_churn);
+        let last = BTreeMap::from_iter(listed.map(|one| (&one.key, one.has_value())));
+        let keys = |wanted: bool| {
+            let missing =
+                last.iter().filter(|(key, has_value)| **has_value == wanted && !journal.has_key(key));
+            texts(&Vec::from_iter(missing.map(|(key, _)| BASE64_STANDARD.encode(key))))
         };
 
         let record =

@@ -165,7 +165,9 @@ fn a_copy_that_was_deleted_too_does_not_pass_for_the_original() -> anyhow::Resul
                 undone.split('`').find_map(|part| part.strip_prefix("etcdctl ")).context("a command")?;
             assert_has(&expect(&objects.member, 2, history)?, "the-original");
         } else {
-            assert_has(&search(&objects.member, 0, &format!("{undo} --dry-run"))?, "deleted before too");
+            let found = search(&objects.member, 2, &format!("{undo} --dry-run"))?;
+            assert_has(&found, "Incident 1: revision");
+            assert_has(&found, "Incident 2: WAL index");
         }
     }
     Ok(())
@@ -173,41 +175,76 @@ fn a_copy_that_was_deleted_too_does_not_pass_for_the_original() -> anyhow::Resul
 
 #[test]
 fn a_copy_that_has_expired_or_returned_does_not_hide_the_original() -> anyhow::Result<()> {
-    for (before_search, after_search, warning) in [
-        ("put a/1 copy --lease=ID; lease revoke ID", "get b", "a/1 was deleted more than once"),
-        ("put a/1 original --lease=ID; lease revoke ID", "get b", "a/1 was deleted more than once"),
-        ("put a/1 copy; del a/1; put a/1 copy", "get b", "a/1 was deleted more than once"),
-        ("get b", "put a/1 copy; del a/1; put a/1 copy", "deleted before too"),
+    let skipped = "! a/1   skipped: deleted after these revisions";
+    for (original, before_search, after_search, row) in [
+        ("", "put a/1 copy --lease=ID; lease revoke ID", "get b", skipped),
+        ("", "put a/1 original --lease=ID; lease revoke ID", "get b", skipped),
+        (" --lease=ID", "put a/1 original --lease=ID; lease revoke ID", "get b", skipped),
+        (" --lease=ID", "get b", "put a/1 original --lease=ID; lease revoke ID", skipped),
+        ("", "put a/1 copy; del a/1; put a/1 copy", "get b", "= a/1   kept"),
+        ("", "get b", "put a/1 copy; del a/1; put a/1 copy", "= a/1   kept"),
     ] {
         let (member, wal) = member_with_short_wal()?;
-        run_all(&member, "put a/1 original; del a/1")?;
+        run_all(&member, &format!("put a/1 original{original}; del a/1").replace("ID", &grant(&member)?))?;
         run_all(&member, &before_search.replace("ID", &grant(&member)?))?;
         compact(&member)?;
         let found = search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?;
 
-        run_all(&member, after_search)?;
-        assert_has(&expect(&member, 2, &commands(&found)[0])?, warning);
+        run_all(&member, &after_search.replace("ID", &grant(&member)?))?;
+        assert_has(&expect(&member, 2, &commands(&found)[0])?, row);
     }
     Ok(())
 }
 
 #[test]
-fn an_expired_copy_does_not_hide_an_original_that_only_a_snapshot_has() -> anyhow::Result<()> {
+fn an_undo_of_two_deletions_of_a_key_is_incomplete_if_their_values_differ() -> anyhow::Result<()> {
+    for (second, code) in [("copy", 2), ("original", 0)] {
+        let (member, wal) = member_with_short_wal()?;
+        run_all(&member, &format!("put a/1 original; del a/1; put a/1 {second}; del a/1"))?;
+        let snapshot = save(&member, "both.db")?;
+        let exact =
+            format!("undo --prefix=a/ --snapshot={snapshot} --deletes-only --revisions=5-7 --dry-run");
+        assert_has(&search(&member, code, &exact)?, "a/1 was deleted more than once");
+        compact(&member)?;
+
+        let late = format!("undo --prefix=a/ {wal} --scratch-dir={}/late", member.dir().display());
+        let records = expect(&member, 2, &format!("{late} --dry-run -w json"))?;
+        assert_has(&records, r#""unverified":["YS8x"]"#);
+        let undone = expect(&member, code, &format!("{late} --accept-wal-values --yes"))?;
+        assert_has(&undone, "a/1 was deleted more than once");
+        assert_eq!(values(&member)?, format!("a/1 {second} a/old 1"));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_copy_does_not_hide_an_original_that_only_a_snapshot_has() -> anyhow::Result<()> {
     let mut member = Member::start(&oracle(), &[])?;
-    run_all(&member, "put a/1 original")?;
+    let lease = grant(&member)?;
+    run_all(&member, &format!("put a/1 original; put a/2 original --lease={lease}; put a/3 original"))?;
+    run_all(&member, &format!("put kept/1 original; put kept/2 original --lease={lease}"))?;
     let nightly = save(&member, "nightly.db")?;
-    run_all(&member, "del a/1; put b 1")?;
+    run_all(&member, "del a/ --prefix; put b 1")?;
     compact(&member)?;
     let seed = save(&member, "seed.db")?;
     restore_upstream(&mut member, &seed)?;
     // A restore resets the Raft index, whereas a purge does not.
-    run_all(&member, &["put c 1"; 10].join("; "))?;
-    run_all(&member, &"put a/1 copy --lease=ID; lease revoke ID".replace("ID", &grant(&member)?))?;
+    run_all(&member, &["put c 1"; 20].join("; "))?;
+
+    let expiry = "put a/1 copy --lease=ID; put a/2 copy --lease=ID; lease revoke ID";
+    run_all(&member, &expiry.replace("ID", &grant(&member)?))?;
+    ctl(&member).run_with(&["txn"], &[], b"create(\"a/3\") = \"0\"\n\nput a/3 copy\n\n\n")?.success()?;
+    run_all(&member, &format!("del a/3; put kept/1 newer --lease={lease}; put kept/2 newer"))?;
+    run_all(&member, "del kept/1; del kept/2")?;
     compact(&member)?;
 
     let wal = member.data_dir().join("member/wal");
-    let undo = format!("undo --prefix=a/ --snapshot={nightly} --source-wal-dir={} --dry-run", wal.display());
-    assert_has(&search(&member, 2, &undo)?, "1 key deleted");
+    let undo = format!("undo --snapshot={nightly} --source-wal-dir={}", wal.display());
+    assert_has(&search(&member, 2, &format!("{undo} --prefix=a/ --dry-run"))?, "3 in a/: 1, 2, 3\n");
+
+    // These keys have only gained or lost a lease.
+    search(&member, 0, &format!("{undo} --prefix=kept/ --accept-wal-values --yes"))?;
+    assert_has(&expect(&member, 0, "get kept/ --prefix")?, "kept/1\nnewer\nkept/2\nnewer");
     Ok(())
 }
 
@@ -239,7 +276,7 @@ fn an_expired_copy_does_not_return_with_a_new_lease_of_the_same_id() -> anyhow::
     compact(&member)?;
 
     let undone = search(&member, 2, &format!("undo --prefix=a/ {wal} --accept-wal-values --yes"))?;
-    assert_has(&undone, "! a/1   skipped: its lease has expired");
+    assert_has(&undone, "! a/1   skipped: deleted after these revisions");
     assert_eq!(values(&member)?, "a/old 1");
     Ok(())
 }
@@ -288,6 +325,7 @@ fn a_wal_gives_the_same_incidents_and_rows_as_the_live_history() -> anyhow::Resu
         "put a/1 1; put a/2 2; put a/n 1 --lease=ID; lease revoke ID; del a/1; del a/2",
         "put a/1 1; put a/2 2; put a/n 1 --lease=ID; put a/m 1 --lease=ID; del a/1; lease revoke ID; del a/2; put a/2 new",
         "put a/1 1; put a/2 2; put a/3 3; del a/3; put a/4 4; del a/1; del a/2; put a/1 1",
+        "put a/1 1; put a/2 2; del a/1; del a/2; put a/1 copy --lease=ID; lease revoke ID",
     ] {
         let (member, wal) = member_with_short_wal()?;
         run_all(&member, &accident.replace("ID", &grant(&member)?))?;

@@ -40,8 +40,10 @@ pub struct Chosen<'a> {
     pub value: KeyValue,
     /// Whether the key came back, and was deleted again after the range.
     is_deleted_again: bool,
-    /// Other deletions of the key, whose values do not return.
-    others: Vec<&'a Deletion>,
+    /// Whether the key has a later deletion, or a chosen one with another value. Those values do not return.
+    may_be_wrong: bool,
+    /// Whether an earlier deletion was not undone. The user has seen that incident.
+    has_earlier: bool,
     /// The object's last value, if it was written while it was terminating.
     pub last_value: Option<KeyValue>,
 }
@@ -72,7 +74,8 @@ impl<'a> Choice<'a> {
             keys_by_uid,
         };
         let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
-        for of_key in by_key.into_values() {
+        for mut of_key in by_key.into_values() {
+            of_key.sort_by_key(|deletion| deletion.end());
             let Some(first) = of_key.iter().copied().find(is_chosen) else {
                 match of_key.into_iter().rfind(|deletion| !deletion.is_churn) {
                     Some(deletion) if deletion.is_undone() => choice.account.present += 1,
@@ -88,23 +91,23 @@ impl<'a> Choice<'a> {
             };
 
             // An object with another UID, or an unknown one, is probably a copy. The original is wanted.
-            let is_comparable = first.object.as_ref().is_none_or(|object| !object.is_encrypted);
-            let is_same = |other: &Deletion| is_comparable && other.uid() == first.uid();
-            let deletion =
-                of_key.iter().copied().rfind(|other| is_same(other) && is_chosen(other)).unwrap_or(first);
-            let others =
-                Vec::from_iter(of_key.into_iter().filter(|other| other.sequence() != deletion.sequence()));
-            let mut later =
-                others.iter().filter(|other| other.sequence() > deletion.sequence() && !is_chosen(other));
+            // But --accept-wal-values chooses all incidents, however old, and promises the last values.
+            let is_wanted = |other: &Deletion| undo.accepts_wal_values || is_same(other, first);
+            let deletion = *of_key.iter().rfind(|one| is_chosen(one) && is_wanted(one)).unwrap_or(&first);
+            let mut earlier =
+                of_key.iter().filter(|other| other.end() < deletion.end() && !other.is_undone());
+            let mut later = of_key.iter().filter(|other| other.end() > deletion.end());
 
             // Removing the copy of a whole namespace is no decision against its original objects.
             let is_deliberate =
                 |other: &Deletion| !other.is_churn && !scope.is_container(&deletions.origin(other).key);
-            let is_settled = |other: &Deletion| other.sequence() < deletion.sequence() && other.is_undone();
+            let is_against = |other: &Deletion| is_same(other, deletion) || is_deliberate(other);
+            let is_rival = |other: &&Deletion| is_chosen(other) && other.identity != deletion.identity;
             choice.keys.push(Chosen {
                 deletion,
-                is_deleted_again: later.any(|other| is_same(other) || is_deliberate(other)),
-                others: others.into_iter().filter(|other| !other.is_churn && !is_settled(other)).collect(),
+                is_deleted_again: later.clone().any(|other| !is_chosen(other) && is_against(other)),
+                may_be_wrong: later.any(|other| !other.is_churn) || earlier.clone().any(is_rival),
+                has_earlier: earlier.any(|other| !other.is_churn),
                 value: deletion.value(revisions)?,
                 last_value: deletion.last_value()?,
             });
@@ -321,14 +324,16 @@ impl<'a> Choice<'a> {
     }
 }
 
-fn note_other_deletions(Chosen { deletion, others, .. }: &Chosen<'_>, undo: &Undo, plan: &mut Plan) {
-    if !deletion.is_repeated && others.is_empty() {
-        return;
-    }
+fn is_same(other: &Deletion, one: &Deletion) -> bool {
+    one.object.as_ref().is_none_or(|object| !object.is_encrypted) && other.uid() == one.uid()
+}
 
-    // The user has seen the earlier incidents and chosen this one, unless only a WAL has them.
-    let has_later = others.iter().any(|other| other.sequence() > deletion.sequence());
-    let notes = if has_later || deletion.is_repeated { &mut plan.doubts } else { &mut plan.unchecked };
+fn note_other_deletions(chosen @ Chosen { deletion, .. }: &Chosen<'_>, undo: &Undo, plan: &mut Plan) {
+    let notes = match (chosen.may_be_wrong, chosen.has_earlier) {
+        (true, _) => &mut plan.doubts,
+        (false, true) => &mut plan.unchecked,
+        (false, false) => return,
+    };
     notes.add("repeated", format!(
         "{} was deleted more than once. Only its value from before {} is considered. `{}` shows the others.",
         escaped(&deletion.key),
