@@ -11,6 +11,7 @@
 //!
 //! Calls avoid a connection whose member cannot serve ([`health`]), and never use one to another cluster ([`identity`]).
 
+mod batched;
 mod first_cluster;
 pub(crate) mod health;
 mod identity;
@@ -39,6 +40,7 @@ use tokio::time::Instant;
 use tonic::{Status, body};
 use types::ProxyRules;
 
+use self::batched::BatchedWrites;
 use self::health::Health;
 use self::identity::OwnCluster;
 use crate::client::PeerUrlHook;
@@ -646,7 +648,8 @@ where
             .keep_alive_timeout(dial.keepalive_timeout)
             .keep_alive_while_idle(dial.keepalive_while_idle);
     }
-    let (send, driver) = builder.handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    let stream = TokioIo::new(BatchedWrites::new(stream));
+    let (send, driver) = builder.handshake(stream).await.map_err(|error| error.to_string())?;
     let connection = Connection {
         send,
         is_encrypted: endpoint.is_encrypted(dial.tls.is_some()),
