@@ -23,6 +23,7 @@ use backup::redact::redacted;
 use bytes::Bytes;
 use types::{Entry, LogPosition};
 
+use crate::completeness::Completeness;
 use crate::entry_times::EntryTimes;
 use crate::shipper::Shipping;
 use crate::tap::Batch;
@@ -39,12 +40,9 @@ pub struct Chunker {
     pub timeline: u64,
     /// The last archived entry.
     pub stored: LogPosition,
-    /// The entries that are not archived yet were applied after this time.
-    time: Moment,
-    /// The archive has every entry that was committed before this time.
-    pub until: Moment,
-    /// A leader has confirmed that this member applied every entry that was committed before this time.
-    pub confirmed_until: Moment,
+    /// The entries that are not archived yet were applied at or after this time.
+    unarchived_since: Moment,
+    pub completeness: Completeness,
     /// What the previous call to `next` saw. By the following call, the apply thread has passed all those entries to
     /// the tap (the buffer of entries to upload).
     last_poll: Poll,
@@ -96,22 +94,12 @@ impl Chunker {
         Self {
             timeline,
             stored,
-            time,
-            until,
-            confirmed_until: Moment::default(),
+            unarchived_since: time,
+            completeness: Completeness::new(until),
             last_poll: Poll { time, applied },
             waiting: VecDeque::new(),
             missing: None,
             chunk: None,
-        }
-    }
-
-    /// Records that the archive has every entry that was committed before `time`. The recorded time is capped at
-    /// `confirmed_until`, because only up to that time has a leader confirmed that this member is not missing committed
-    /// entries.
-    fn complete_until(&mut self, time: Moment) {
-        if self.confirmed_until > Moment::default() {
-            self.until = time.min(self.confirmed_until);
         }
     }
 
@@ -126,8 +114,10 @@ impl Chunker {
         assert_eq!(header.before, self.stored, "a chunk must continue the archived entries");
 
         self.stored = header.last;
-        self.time = header.provenance.earliest(header.last_time);
-        self.complete_until(self.time);
+
+        // Entries are applied in order, so no later one precedes the earliest possible time of the chunk's last.
+        self.unarchived_since = header.provenance.earliest(header.last_time);
+        self.completeness.archived_until(self.unarchived_since);
 
         // A chunk without a revision came from the WAL, and ends before the last applied entry.
         header.revision.is_none() || !self.waiting.is_empty()
@@ -152,7 +142,8 @@ impl Chunker {
             self.waiting.pop_front();
         }
 
-        // The tap cannot supply the entries up to this one.
+        // The tap cannot supply the entries up to this one. They precede its first batch, or, if it is empty, were applied so
+        // long ago that it would have them.
         let last_untapped =
             self.waiting.front().map_or(tapped.applied.index, |batch| batch.first_index() - 1);
         if next <= last_untapped {
@@ -161,7 +152,8 @@ impl Chunker {
 
         self.missing = None;
         if self.waiting.is_empty() {
-            self.complete_until(tapped.time);
+            // `next` is after `tapped.applied`, so the archive has all that was applied at that poll.
+            self.completeness.archived_until(tapped.time);
             return Ok(Next::Nothing);
         }
         let (builder, revision) = self.encode_batches(shipping);
@@ -268,7 +260,7 @@ impl Chunker {
         let limit = self.waiting.front().map_or_else(|| shipping.host.wall_clock(), |batch| batch.time);
         let time_of = |entry: &Entry| {
             let (earliest, latest) = times.bounds(entry.index);
-            let earliest = earliest.unwrap_or(self.time);
+            let earliest = earliest.unwrap_or(self.unarchived_since);
             let latest = latest.unwrap_or(limit).min(limit);
             let is_precise = latest.0.saturating_sub(earliest.0) <= PRECISION_MS;
             (latest, if is_precise { Provenance::Recorded } else { Provenance::Bounded { earliest } })

@@ -32,6 +32,7 @@ mod agent;
 mod baseline;
 mod chunker;
 mod clock_check;
+mod completeness;
 mod destination;
 mod entry_times;
 mod full_backup;

@@ -402,12 +402,13 @@ impl SlotTask {
     async fn keep_connected(&self, mut connection: Connection, mut driver: Driver) -> bool {
         loop {
             self.publish(&connection);
+            let ask = || identity::ask_cluster_id(connection.clone());
             let replacement = tokio::select! {
                 () = &mut driver => None,
+                never = self.own_cluster.find_neighbours(connection.cluster_id, ask) => match never {},
                 replacement = self.replacement_for(&connection) => Some(replacement),
             };
             let Some(replacement) = replacement else {
-                self.own_cluster.note_close(connection.cluster_id);
                 self.slot.state().connection = None;
                 // A connection to another cluster may be all that is left.
                 self.changing.send_replace(());

@@ -99,7 +99,7 @@ impl Shipping {
                 }
 
                 contact.poll();
-                chunker.confirmed_until = contact.confirmed_until();
+                chunker.completeness.confirm(contact.confirmed_until());
                 match self.store_next(&mut state, &mut chunker, &mut maintenance, times).await {
                     Ok(Shipped::Nothing) if is_stopping => {
                         return self.end(state, &chunker, &mut maintenance).await;
@@ -230,7 +230,7 @@ impl Shipping {
     /// the time up to which the archive is complete.
     fn report(&self, state: &mut ClaimState, chunker: &Chunker) -> (u64, Moment) {
         let encrypted = !self.options.recipients.is_empty();
-        let stored = (chunker.stored.index, chunker.until);
+        let stored = (chunker.stored.index, chunker.completeness.until());
         state.claim.report(Report { last_log: state.last_log, encrypted, ..self.reporter.report() }, stored);
         stored
     }
@@ -278,7 +278,7 @@ impl Shipping {
         match next {
             Next::Chunk => {}
             Next::Nothing => {
-                self.reporter.set_archived(chunker.until, chunker.stored.index, None);
+                self.reporter.set_archived(chunker.completeness.until(), chunker.stored.index, None);
                 self.reporter.set_lag(Duration::ZERO);
                 return Ok(Shipped::Nothing);
             }
@@ -309,7 +309,7 @@ impl Shipping {
         let is_more = chunker.mark_uploaded();
         times.lock().forget(header.last.index);
 
-        self.reporter.set_archived(chunker.until, header.last.index, header.revision);
+        self.reporter.set_archived(chunker.completeness.until(), header.last.index, header.revision);
         let age = Duration::from_millis(self.host.wall_clock().0.saturating_sub(header.last_time.0));
         self.reporter.set_lag(age.saturating_sub(self.options.interval));
         Ok(if is_more { Shipped::Partial } else { Shipped::All })

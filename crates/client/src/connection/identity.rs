@@ -5,7 +5,8 @@
 //! when no connection has the old ID. It follows a minority of its endpoints only after a delay, and never into a cluster
 //! that has run beside its own.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tonic_prost::ProstCodec;
 
 use super::Connection;
 use crate::error::Error;
-use crate::watch;
+use crate::{Rpc as _, watch};
 
 /// How long its own cluster must be unreachable before the client follows a minority of its endpoints into another.
 const MINORITY_DELAY: Duration = Duration::from_secs(30);
@@ -32,7 +33,7 @@ pub(super) const UNKNOWN: u64 = 0;
 pub(super) async fn ask_cluster_id(connection: Connection) -> Result<u64, Error> {
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::heartbeat())) };
     let refusal = async {
-        let mut grpc = Grpc::new(connection);
+        let mut grpc = Grpc::new(connection.clone());
         grpc.ready().await?;
         // A gRPC proxy ends a stream whose requests have ended.
         let requests = tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
@@ -45,11 +46,22 @@ pub(super) async fn ask_cluster_id(connection: Connection) -> Result<u64, Error>
         Ok(response) => {
             Ok(response.and_then(|response| response.header).map_or(UNKNOWN, |header| header.cluster_id))
         }
-        Err(error) if !error.is_temporary() || error.is_server("rpc not supported for learner") => {
-            Ok(UNKNOWN)
-        }
+        Err(error) if error.is_server("rpc not supported for learner") => ask_learner(connection).await,
+        Err(error) if !error.is_temporary() => Ok(UNKNOWN),
         Err(error) => Err(error),
     }
+}
+
+/// A learner's connection must not pass for [`UNKNOWN`], because it accepts writes once the learner is promoted. If the
+/// learner keeps its status secret, the endpoint is dialed again until then.
+async fn ask_learner(connection: Connection) -> Result<u64, Error> {
+    let mut grpc = Grpc::new(connection);
+    grpc.ready().await?;
+
+    let request = tonic::Request::new(pb::StatusRequest {});
+    let codec = ProstCodec::<pb::StatusRequest, pb::StatusResponse>::default();
+    let response = grpc.unary(request, PathAndQuery::from_static(pb::StatusRequest::PATH), codec).await?;
+    Ok(response.into_inner().header.map_or(UNKNOWN, |header| header.cluster_id))
 }
 
 /// The cluster that a client uses.
@@ -59,16 +71,9 @@ pub(super) struct OwnCluster {
     /// Since when calls have found connections only to other clusters.
     missing_since: Mutex<Option<Instant>>,
     /// The IDs that connections have told.
-    seen: Mutex<HashMap<u64, Seen>>,
-}
-
-/// When a cluster was first seen, relative to the last connection to the client's own.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Seen {
-    /// Both ran at the same time.
-    Before,
-    /// It may have replaced the client's own.
-    After,
+    seen: tokio::sync::watch::Sender<BTreeSet<u64>>,
+    /// The IDs that were seen before a response of the client's own cluster. None of those clusters has replaced it.
+    neighbours: Mutex<BTreeSet<u64>>,
 }
 
 impl OwnCluster {
@@ -82,13 +87,23 @@ impl OwnCluster {
         if self.admits(cluster_id) {
             *self.missing_since() = None;
         }
-        self.seen().entry(cluster_id).or_insert(Seen::After);
+        self.seen.send_if_modified(|seen| cluster_id != UNKNOWN && seen.insert(cluster_id));
     }
 
-    /// Records that a connection has closed.
-    pub fn note_close(&self, cluster_id: u64) {
-        if self.admits(cluster_id) {
-            self.seen().values_mut().for_each(|seen| *seen = Seen::Before);
+    /// Checks whether the client's cluster still responds, whenever another is seen. `ask` gets the ID from a connection
+    /// that has told `cluster_id` before. That it is still open shows nothing, because its host may have vanished.
+    pub async fn find_neighbours<F>(&self, cluster_id: u64, ask: impl Fn() -> F) -> Infallible
+    where
+        F: Future<Output = Result<u64, Error>>,
+    {
+        let mut changes = self.seen.subscribe();
+        loop {
+            let seen = changes.borrow_and_update().clone();
+            let is_own = cluster_id == self.id.load(Ordering::Relaxed);
+            if is_own && seen.len() > 1 && ask().await.is_ok_and(|id| id == cluster_id) {
+                self.neighbours().extend(seen);
+            }
+            changes.changed().await.expect("`self` holds the sender");
         }
     }
 
@@ -116,7 +131,7 @@ impl OwnCluster {
         let other = open.iter().copied().max_by_key(|id| count(*id))?;
         let mut missing_since = self.missing_since();
         if !types::quorum::is_reached(count(other), endpoints) {
-            if self.seen().get(&other) == Some(&Seen::Before) {
+            if self.neighbours().contains(&other) {
                 return None;
             }
 
@@ -140,13 +155,15 @@ impl OwnCluster {
         self.missing_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn seen(&self) -> MutexGuard<'_, HashMap<u64, Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn neighbours(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.neighbours.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::timeout;
+
     use super::*;
 
     fn cluster_one() -> OwnCluster {
@@ -173,7 +190,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_never_follows_a_minority_that_has_run_beside_its_cluster() {
         let own = cluster_one();
-        own.note_close(1);
+        let _ = timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(1))).await;
 
         for _ in 0..2 {
             assert_eq!(own.reconsider(&[2], 3), None);
@@ -181,8 +198,9 @@ mod tests {
         }
         assert!(own.admits(1));
 
-        // A cluster that appears later may be a restored one.
+        // A cluster that appears while the old connection is open but silent may be a restored one.
         own.note_connection(3);
+        let _ = timeout(MINORITY_DELAY, own.find_neighbours(1, std::future::pending)).await;
         tokio::time::sleep_until(own.reconsider(&[3], 3).unwrap()).await;
         own.reconsider(&[3], 3);
         assert!(own.admits(3));

@@ -184,12 +184,6 @@ impl Situation<'_> {
                 old.client_ur_ls.join(", ")
             ));
         }
-        if let Some(refusal) = refusals.get(&old.id) {
-            return Some(format!(
-                "cannot check whether {} is running: {refusal}. Stop it before you replace it, or pass --force",
-                printable(&old.name)
-            ));
-        }
 
         let others = members.iter().filter(|member| !member.is_learner && member.id != old.id);
         let (voting, silent): (Vec<_>, Vec<_>) = others.partition(|member| answering.contains(&member.id));
@@ -198,7 +192,12 @@ impl Situation<'_> {
         let after = others + usize::from(!is_learner);
         let has_quorum = |all: usize| types::quorum::is_reached(voting.len(), all);
         if has_quorum(before) && has_quorum(after) {
-            return None;
+            // This advice comes last, because --force also skips the check of the quorum.
+            let refusal = refusals.get(&old.id)?;
+            return Some(format!(
+                "cannot check whether {} is running: {refusal}. Stop it before you replace it, or pass --force",
+                printable(&old.name)
+            ));
         }
 
         // Advice to start a member would be wrong if it may be running.
@@ -289,6 +288,7 @@ mod tests {
             refusal(&[1], 2).unwrap(),
             "cannot check whether b is running, which the quorum needs: URL: permission denied"
         );
+        assert!(refusal(&[1], 3).unwrap().contains("which is not a quorum"));
         assert_eq!(refusal(&[1, 2], 2), None, "b answers at another URL");
     }
 

@@ -34,6 +34,7 @@ impl Model<'_> {
     pub(super) fn has_free_revision(&self) -> bool {
         // The anchor without a put is the end of the database. Its revision belongs to one of the entries before it.
         let Some(next @ Anchor { put: Some(_), .. }) = self.next_anchor() else { return true };
+        // Without an anchor before it, the interval's first revision is only an estimate.
         if !self.interval().is_anchored {
             return true;
         }

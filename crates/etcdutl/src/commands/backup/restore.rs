@@ -41,8 +41,9 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
         let flags = &invocation.flags;
         let wanted = Wanted::from_flags(flags)?;
         let file = flags.is_given("snapshot-file").then(|| SnapshotFile::prepare(flags)).transpose()?;
-        if flags.bool("dry-run") {
-            config_file::resolve(flags, &*files::disk(), config_file::Origin::DryRun)?;
+        if flags.bool("dry-run") && flags.is_given("config-file") {
+            let resolved = config_file::resolve(flags, &*files::disk(), config_file::Origin::DryRun)?;
+            Restore::from_flags(invocation.arg_text(0), &resolved)?;
         }
 
         let choice = block_on(wanted.choose(open_with_key(&invocation.arg_text(0), flags)?))?;
@@ -285,10 +286,13 @@ mod tests {
         let dir = dir.path().display();
         std::fs::write(format!("{dir}/in-use.yml"), format!("data-dir: {dir}")).unwrap();
         std::fs::write(format!("{dir}/relative.yml"), "data-dir: m1.etcd").unwrap();
+        let unlisted = format!("data-dir: {dir}\nname: m1\ninitial-cluster: m2=http://localhost:2380");
+        std::fs::write(format!("{dir}/unlisted.yml"), unlisted).unwrap();
 
         for (file, token, expected) in [
             ("missing.yml", "new", "missing.yml"),
             ("relative.yml", "new", "set data-dir to the absolute path"),
+            ("unlisted.yml", "new", "couldn't find local name"),
             ("in-use.yml", "etcd-cluster", "has never had"),
             ("in-use.yml", "new", "no-archive"),
         ] {

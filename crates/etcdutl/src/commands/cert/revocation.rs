@@ -49,7 +49,8 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
 /// Says how to replace a revoked certificate. The administrator's folder stays in place, because it holds `etcdctl.env`.
 pub fn reissue_advice(dir: &Path, certificate: &Path) -> String {
     let admin = dir.join(ADMIN);
-    if !certificate.starts_with(&admin) {
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    if !real(certificate).starts_with(real(&admin)) {
         return "To give its user a new certificate, move the folder away, and run `etcdutl cert add-client` with the \
                 user's name, and with --no-common-name for a client of the JSON API."
             .to_owned();

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use anyhow::{Context, Result, ensure};
 use client::{Client, GetOptions};
 use interop::block_on;
-use interop::cluster::{Cluster, WAIT_TIMEOUT, status, write_key};
+use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, eventually, status, write_key};
 use interop::member::Member;
 use interop::programs::oracle;
 use interop::proxy::Net;
@@ -74,6 +74,29 @@ fn a_client_does_not_mix_two_clusters() -> Result<()> {
         }
         counts.sort_unstable();
         ensure!(counts == [0, 30], "{counts:?}");
+        Ok(())
+    })
+}
+
+/// A learner refuses the request that tells the cluster ID. Its connection was used for writes after the promotion.
+#[test]
+fn a_promoted_learner_of_another_cluster_gets_no_write() -> Result<()> {
+    let own = Member::start(&oracle(), &[])?;
+    let mut other = Cluster::start(&[&oracle()], &[])?;
+    let learner = other.join(&oracle(), &["--learner"], &[])?;
+    eventually("the learner responds", || Ok(status(&other.members[learner]).is_ok()))?;
+    let learner_id = status(&other.members[learner])?.header.context("no header")?.member_id;
+
+    block_on(async {
+        let client = connect([own.client_url(), other.members[learner].client_url()]).await?;
+        ctl(&other.members[0]).change_membership(&["promote", &format!("{learner_id:x}")])?;
+        write_key(&other.members[0], "probe", "")?;
+
+        for _ in 0..30 {
+            client.kv().put("key", "value").await?;
+        }
+        let direct = connect([own.client_url()]).await?;
+        ensure!(direct.kv().get("key").await?.kvs[0].version == 30);
         Ok(())
     })
 }
