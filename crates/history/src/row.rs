@@ -9,7 +9,6 @@ use proto::etcdserverpb::InternalRaftRequest;
 use proto::mvccpb::KeyValue;
 
 use crate::segment::{Edit, Entry, Version};
-use crate::selection::prefix_range;
 use crate::{Revisions, escaped};
 
 /// Values are read on demand, because one revision can delete gigabytes.
@@ -137,7 +136,7 @@ impl Cause {
             Some(range) if range.key[..] == [0] && range.range_end[..] == [0] => {
                 Self::DeletedPrefix(Bytes::new())
             }
-            Some(range) if prefix_range(&range.key).1 == range.range_end => {
+            Some(range) if types::prefix_end(&range.key) == range.range_end => {
                 Self::DeletedPrefix(range.key.clone())
             }
             _ if request.lease_revoke.is_some() => Self::Lease,

@@ -55,13 +55,9 @@ impl Selector {
     }
 }
 
-pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
     let start = if prefix.is_empty() { &[0] } else { prefix };
-    let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
-        None => vec![0],
-    };
-    (Bytes::copy_from_slice(start), end.into())
+    (Bytes::copy_from_slice(start), types::prefix_end(prefix))
 }
 
 impl Selection {

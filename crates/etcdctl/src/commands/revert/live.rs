@@ -23,10 +23,6 @@ const TXN_KEYS: usize = 32;
 const MAX_TOP_FOLDERS: usize = 200;
 const MAX_ROOT_DEPTH: usize = 4;
 
-pub async fn current(client: &Client, scope: &Scope) -> Result<Keys, Failure> {
-    at_revision(client, scope, 0).await?.ok_or_else(compacted_meanwhile)
-}
-
 pub fn compacted_meanwhile() -> Failure {
     failed("the cluster was compacted while the keys were being read: run the command again")
 }

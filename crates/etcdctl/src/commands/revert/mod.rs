@@ -59,7 +59,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let is_json = is_json(&settings)?;
     let without_timeout = settings.limited_if_asked(&client);
     let then = past::read(&without_timeout, &wanted, &scope, &replay).await?;
-    let now = live::current(&without_timeout, &scope).await?;
+    let now = live::at_revision(&without_timeout, &scope, 0).await?.ok_or_else(live::compacted_meanwhile)?;
     let rules =
         Rules { leases: live::leases(&without_timeout, then.keys.values()).await?, ..Rules::default() };
 

@@ -30,7 +30,8 @@ impl Undo {
             eprintln!("To see {what}:\n  {}", self.history_of(&names, revisions));
 
             let replacements = keys.iter().filter(|one| one.is_reversible).filter_map(|one| {
-                let (key, revisions) = (shell_word(&one.key), one.revisions?);
+                let key = shell_word(&one.key);
+                let revisions = one.revisions?;
                 Some(format!("{undo} --exact-key {key} --revisions {revisions} --force --dry-run"))
             });
             self.print_commands(

@@ -233,8 +233,6 @@ impl<'a> Choice<'a> {
             };
         }
 
-        // A lease with the same ID may have been granted since.
-        let stays_expired = deletion.has_expired && !self.scope.includes_expired;
         let written = match now {
             _ if is_rule_key(&value.key) => Err(Skip::QuotaRule),
             _ if !deletion.has_value() => Err(Skip::NoValue),
@@ -243,7 +241,6 @@ impl<'a> Choice<'a> {
             Some(now) if deletion.is_unverified() => Err(Skip::Written { revision: now.mod_revision }),
             Some(now) => self.cancel(chosen, now),
             None if self.scope.is_terminating(value) => self.cancel(chosen, value).or(Err(Skip::Terminating)),
-            None if stays_expired && !self.scope.names(&value.key) => Err(Skip::LeaseGone),
             None if value.lease == 0 || leases.contains(&value.lease) => Ok(value.clone()),
             None if self.scope.includes_expired => Ok(KeyValue { lease: 0, ..value.clone() }),
             None => Err(Skip::LeaseGone),

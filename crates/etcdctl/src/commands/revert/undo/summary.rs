@@ -1,7 +1,8 @@
 //! Says what an undo would do, or has done.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use gotext::json_writer::Object;
+use gotext::json_string;
+use gotext::json_writer::{Object, array};
 use history::{Scope, count_keys};
 use serde_json::json;
 
@@ -71,20 +72,16 @@ pub fn text(plan: &Plan, scope: &Scope, written: Option<&Written>) -> String {
 
 /// `start` has the fields that say what was chosen.
 pub fn json(start: Object, plan: &Plan, is_dry_run: bool, written: &Written) -> String {
-    let mut object = start.raw("dryRun", is_dry_run);
-    object = plan.add_json_fields(object).raw("restored", written.keys);
-    if let Some(revisions) = written.revisions {
-        object = object.text("writtenRevisions", revisions.to_string());
-    }
-    if !written.superseded.is_empty() {
-        let keys = json!(Vec::from_iter(written.superseded.iter().map(|key| BASE64_STANDARD.encode(key))));
-        object = object.raw("superseded", keys);
-    }
+    let encoded = |key| json_string(BASE64_STANDARD.encode(key));
+    let mut object = plan
+        .add_json_fields(start.raw("dryRun", is_dry_run))
+        .raw("restored", written.keys)
+        .option("writtenRevisions", written.revisions.map(|revisions| json_string(revisions.to_string())))
+        .list("superseded", written.superseded.iter().map(encoded));
     if let Some(Account { present, different, outside, churn, .. }) = &plan.account {
-        let different = json!(Vec::from_iter(different.iter().map(|key| BASE64_STANDARD.encode(key))));
         object = object
             .raw("presentAgain", present)
-            .raw("different", different)
+            .raw("different", array(different.iter().map(encoded)))
             .raw("outside", outside.len())
             .raw("churn", churn)
             .raw("problems", json!(Vec::from_iter(plan.doubts.0.values().flatten())));
