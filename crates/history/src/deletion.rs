@@ -38,8 +38,8 @@ pub struct Deletion {
     pub is_in_gap: bool,
     /// For a deletion that only a WAL shows, the last revision of the unknown period in which it happened.
     pub(crate) unknown_until: Option<i64>,
-    /// For a deletion that is still under way, the WAL entry with which it began.
-    pub(crate) requested_at: Option<i64>,
+    /// For a deletion that is still under way, the [sequence](Self::sequence) of the WAL entry with which it began.
+    pub(crate) requested_at: Option<(i64, i64)>,
     pub(crate) is_created_in_wal: bool,
     /// The edits that may have marked the key for its deletion.
     pub(crate) edits: Edits,
@@ -197,7 +197,7 @@ impl Deletion {
 
     fn is_in_effect_at(&self, other: &Self) -> bool {
         (self.sequence() <= other.sequence() || !(self.is_dated() || self.is_in_gap))
-            && self.requested_at.is_none_or(|request| request <= other.began)
+            && self.requested_at.is_none_or(|request| !other.is_unverified() || request <= other.sequence())
             && self.undone.is_none_or(|undone| other.sequence() < self.sequence_at(undone))
     }
 }

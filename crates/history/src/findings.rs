@@ -116,7 +116,7 @@ impl Findings {
     pub(crate) fn find_incidents(&mut self, query: &Query) {
         self.incidents = self.deletions.incidents(&self.journal);
         let undone = self.incidents.extract_if(.., |incident| incident.is_undone);
-        self.present_again = undone.map(|incident| incident.keys.len()).sum();
+        self.present_again = HashSet::<_>::from_iter(undone.flat_map(|incident| incident.keys)).len();
 
         let matching = self.deletions.all.iter().filter(|deletion| deletion.matches_query);
         self.churn = matching.filter(|deletion| deletion.is_churn).count();

@@ -3,14 +3,15 @@
 //! No source records intent, so this is a guess. In doubt it splits: an undo reports the deletions that it has left out,
 //! but it cannot know that it has brought back too much.
 
-use std::collections::{BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use backup::Moment;
 use bytes::Bytes;
 
 use crate::area::Area;
 use crate::overwrites::{LastEdits, kept_helm_record};
-use crate::segment::{Edit, Version};
+use crate::segment::Edit;
 use crate::{
     Action, Deletion, Deletions, Journal, Overwrites, Revisions, Scope, Selection, Selector, Suggestion,
     When, clock, count_keys,
@@ -23,6 +24,8 @@ const MAX_PAUSE_MILLIS: u64 = 30_000;
 pub const UNDER_WAY: &str = "A deletion is under way. If it is the accident, stop kube-controller-manager on every control \
     plane node NOW, and the operators and storage drivers that manage these objects. Do not remove finalizers: a deletion \
     can be cancelled only until it has finished.";
+const SHARES_KEYS: &str = "It shares keys with other incidents. --accept-wal-values undoes them together, with the \
+    last values. To undo only this one, choose it on a terminal.";
 
 /// Returns [`UNDER_WAY`] with the names of the terminating objects, if there are any.
 pub fn under_way_warning<'k>(
@@ -59,6 +62,8 @@ pub struct Incident {
     /// Whether each key exists again with its old value or UID.
     pub(crate) is_undone: bool,
     pub is_in_gap: bool,
+    /// Whether it is unverified, and so is another incident with one of its keys. No selection separates those.
+    shares_keys: bool,
     pub is_verified: bool,
     /// The start of the journal or the end of a gap, if it is so close that the incident may have earlier deletions.
     pub may_begin_by: Option<i64>,
@@ -90,6 +95,7 @@ impl Incident {
         let is_from_wal = self.wal_entries.is_some();
         let warnings = [
             (is_from_wal, "Unverified: only the WAL shows it."),
+            (self.shares_keys, SHARES_KEYS),
             (self.is_in_gap && is_from_wal, "Some values are from an older snapshot, and may be outdated."),
             (
                 self.is_in_gap && !is_from_wal,
@@ -125,16 +131,22 @@ impl Deletions {
     /// Returns the incidents that match the query, the newest first.
     pub(crate) fn incidents(&self, journal: &Journal) -> Vec<Incident> {
         let edits = LastEdits::new(journal, &self.scope);
-        let runs = Vec::from_iter(self.runs().into_iter().rev().filter(|run| run.matches_query));
+        let mut runs = Vec::from_iter(self.runs().into_iter().rev().filter(|run| run.matches_query));
+        runs.sort_by_key(|run| Reverse(run.first.requested_at.unwrap_or(run.first.sequence())));
         let mut incidents = Vec::from_iter(runs.iter().map(|run| self.incident(run, journal, &edits)));
 
         if incidents.iter().any(|incident| incident.wal_entries.is_some()) {
             let open = incidents.iter().filter(|incident| !incident.is_undone);
             let all = self.count(&open.flat_map(|incident| incident.keys.clone()).collect());
-            for (incident, run) in
-                incidents.iter_mut().zip(&runs).filter(|(one, _)| one.wal_entries.is_some())
-            {
+
+            let mut unverified = Vec::from_iter(incidents.iter_mut().zip(&runs));
+            unverified.retain(|(incident, _)| incident.wal_entries.is_some() && !incident.is_undone);
+            let mut seen = HashSet::new();
+            let keys = unverified.iter().flat_map(|(_, run)| &run.keys);
+            let shared = HashSet::<_>::from_iter(keys.filter(|key| !seen.insert(*key)));
+            for (incident, run) in unverified {
                 incident.selection = self.narrowed_among(run, &all);
+                incident.shares_keys = run.keys.iter().any(|key| shared.contains(key));
             }
         }
         incidents
@@ -260,16 +272,13 @@ impl Deletions {
         let Run { first, members, keys, .. } = run;
         let revisions = self.revisions_of(run, journal);
 
-        let now = |key: &Bytes| journal.end.keys.get(key).map(Version::is_terminating);
-        let is_missing = |key: &Bytes| now(key) != Some(false);
+        let now = |key: &Bytes| journal.end.keys.get(key).filter(|version| !version.is_terminating());
+        let is_missing = |key: &Bytes| now(key).is_none();
         let is_lasting =
             |one: &Deletion| one.is_bulk || !self.scope.is_any_of(&self.origin(one).key, &["pods", "jobs"]);
-        let is_back = |member: &Deletion| {
-            !is_missing(&member.key) && Some(journal.end.keys[&member.key].identity) == member.identity
-        };
-        let terminating =
-            keys.iter().filter(|key| now(key) == Some(true) && !self.scope.is_any_of(key, &["pods"]));
-        let terminating = Vec::from_iter(terminating.cloned());
+        let is_back = |one: &&Deletion| now(&one.key).is_some_and(|now| Some(now.identity) == one.identity);
+        let open = members.iter().filter(|one| one.is_open() && !self.scope.is_any_of(&one.key, &["pods"]));
+        let terminating = Vec::from_iter(open.map(|one| one.key.clone()));
 
         let uninstalls = BTreeSet::from_iter(members.iter().filter_map(|member| member.uninstall_began));
         let kept_records = uninstalls.into_iter().filter_map(|mark| kept_helm_record(journal, mark));
@@ -288,8 +297,9 @@ impl Deletions {
             missing_lasting: members.iter().filter(|one| is_missing(&one.key) && is_lasting(one)).count(),
             under_way: terminating.len(),
             terminating,
-            is_undone: members.iter().all(|member| is_back(member)),
+            is_undone: members.iter().all(is_back),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
+            shares_keys: false,
             is_verified: journal.doubt_about(revisions).is_none(),
             may_begin_by: self.may_begin_by(run, journal).filter(|revision| *revision > 1),
         }

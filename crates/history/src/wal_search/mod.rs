@@ -110,8 +110,9 @@ impl Findings {
             if let Some(request) = found.pop_if(|last| last.is_open())
                 && let Some(open) = known.iter_mut().rfind(|one| one.identity == request.identity)
                 && !open.is_dated()
+                && let Some(unknown) = bounds.unknown_at(request.began)
             {
-                open.requested_at = Some(request.began);
+                open.requested_at = Some(request.unverified(None, unknown.last).sequence());
             }
 
             // A key that is older than a request has survived it.

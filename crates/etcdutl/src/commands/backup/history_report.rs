@@ -113,7 +113,7 @@ impl Report<'_> {
         if self.lists_keys || count <= MAX_SHORT_LIST { count } else { PAGE }
     }
 
-    /// For a long list, counts the deleted keys by namespace or prefix.
+    /// For a long list, counts the deletions by namespace or prefix.
     #[doc(hidden)]
     pub fn overview(&self) -> Option<String> {
         let Findings { incidents, deletions, .. } = self.findings;
@@ -137,9 +137,9 @@ impl Report<'_> {
             incidents.len()
         )];
         for (place, (_, numbers)) in places.iter_mut().take(MAX_OVERVIEW_ROWS) {
-            let keys = count_keys(numbers.len());
+            let deletions = gotext::counted(numbers.len(), "deletion");
             numbers.dedup();
-            lines.push(format!("{place}: {keys} in {}", name_incidents(numbers)));
+            lines.push(format!("{place}: {deletions} in {}", name_incidents(numbers)));
         }
         if places.len() > MAX_OVERVIEW_ROWS {
             lines.push(format!("and {} more", places.len() - MAX_OVERVIEW_ROWS));

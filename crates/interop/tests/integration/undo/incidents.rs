@@ -38,7 +38,7 @@ fn an_accident_amid_other_deletions_is_shown_first_and_undone_alone() -> anyhow:
             &found,
             &format!("shown first.\n    {}", if count == 4 { "cluster-scoped" } else { "namespace shop" }),
         );
-        assert_has(&found, "namespace ci: 12 keys in 12 incidents");
+        assert_has(&found, "namespace ci: 12 deletions in 12 incidents");
         assert_has(&found, &format!("approximately 2026-03-04 05:06:07 UTC: {count} keys deleted"));
 
         let preview = objects.undo(0, &format!("{} --dry-run", commands(&found)[0]))?;

@@ -241,6 +241,8 @@ fn a_copy_does_not_hide_an_original_that_only_a_snapshot_has() -> anyhow::Result
     let wal = member.data_dir().join("member/wal");
     let undo = format!("undo --snapshot={nightly} --source-wal-dir={}", wal.display());
     assert_has(&search(&member, 2, &format!("{undo} --prefix=a/ --dry-run"))?, "3 in a/: 1, 2, 3\n");
+    let preview = search(&member, 2, &format!("{undo} --prefix=a/ --accept-wal-values --dry-run"))?;
+    assert_has(&preview, "Deleted outside this undo: 2 in a/: 1, 2\n");
 
     // These keys have only gained or lost a lease.
     search(&member, 0, &format!("{undo} --prefix=kept/ --accept-wal-values --yes"))?;
@@ -396,6 +398,66 @@ fn a_stuck_namespace_returns_with_what_it_has_lost_in_the_wal() -> anyhow::Resul
         commands(&found).into_iter().find(|command| !command.contains("retired")).context("a command")?;
     assert_has(&objects.undo(2, &stuck)?, "Restored 2 keys.");
     assert_eq!(objects.stored("roles/shop/retired")?, "");
+    Ok(())
+}
+
+#[test]
+fn a_stuck_namespace_is_not_confused_with_its_predecessor_in_the_wal() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let mut objects = Objects::on(member, "/registry/")?;
+    let namespace = "namespaces/shop";
+    objects.create(&["roles/shop/retired"], None)?;
+    objects.request_deletion(namespace)?;
+    objects.delete(&["roles/shop/retired", namespace])?;
+    objects.create(&[namespace, "secrets/shop/a"], None)?;
+    objects.request_deletion(namespace)?;
+    objects.delete(&["secrets/shop/a"])?;
+    compact(&objects.member)?;
+
+    let found = search(&objects.member, 2, &format!("undo --kube-namespace=shop {wal} --dry-run"))?;
+    let (newer, older) = found.split_once("Incident 2").context("two incidents")?;
+    let row = "\n    1 in /registry/namespaces/: shop\n    1 in /registry/";
+    assert_has(newer, &format!("2 keys deleted, 1 still terminating{row}secrets/: shop/a\n"));
+    assert_has(older, &format!("2 keys deleted{row}roles/: shop/retired\n"));
+    assert_has(&objects.undo(2, &format!("{} --dry-run", commands(&found)[0]))?, "cancels its deletion");
+    Ok(())
+}
+
+#[test]
+fn a_deletion_that_is_under_way_is_numbered_by_its_request() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let mut objects = Objects::on(member, "/registry/")?;
+    let key = "secrets/shop/a";
+    objects.create(&[key], None)?;
+    objects.delete(&[key])?;
+    objects.create(&[key], None)?;
+    objects.request_deletion(key)?;
+    objects.create(&["roles/ci/later"], None)?;
+    objects.delete(&["roles/ci/later"])?;
+
+    let undo = format!("undo --all-keys --dry-run --scratch-dir={}", objects.member.dir().display());
+    let exact = expect(&objects.member, 0, &format!("{undo}/exact"))?;
+    compact(&objects.member)?;
+    let late = expect(&objects.member, 2, &format!("{undo}/late {wal}"))?;
+    for found in [exact, late] {
+        let incidents = found.lines().filter(|line| line.starts_with("Incident"));
+        let are_terminating = Vec::from_iter(incidents.map(|line| line.ends_with("still terminating")));
+        assert_eq!(are_terminating, [false, true, false], "{found}");
+    }
+    Ok(())
+}
+
+#[test]
+fn incidents_that_no_command_can_separate_say_so() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    run_all(&member, "put a/1 original; del a/1; put a/1 copy; del a/1; put a/2 1; del a/2")?;
+    run_all(&member, "put a/3 1; del a/3; put a/3 1; del a/3; put a/3 1")?;
+    compact(&member)?;
+
+    let found = search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?;
+    let warned = found.split("\nIncident ").skip(1).map(|incident| incident.contains("It shares keys"));
+    assert_eq!(Vec::from_iter(warned), [false, true, true], "{found}");
+    assert_has(&found, "present again with the same value or UID: 1 key.");
     Ok(())
 }
 
