@@ -73,5 +73,5 @@ pub fn fingerprint(parts: &[&[u8]]) -> String {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
-    hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    gotext::hex(&hash.finalize()[..8])
 }
