@@ -18,6 +18,8 @@ pub struct Constraints {
     pub failed_dry_runs: BTreeMap<String, Problem>,
     /// The members whose data belongs to another namespace, and that namespace.
     pub origins: BTreeMap<String, String>,
+    /// Set if the EtcdRestore that is being downloaded cannot be read. The download then neither completes nor is discarded.
+    pub unreadable_restore: Option<Problem>,
 }
 
 /// The steps that have failed in this reconcile. The next reconcile tries them again.
@@ -40,7 +42,9 @@ impl Failures {
                 self.pods.entry(name.clone()).or_insert_with(|| problem.clone());
                 self.pod_attempts.insert((name.clone(), *as_before))
             }
-            Step::CreateVolume { name } => self.volumes.insert(name.clone(), problem.clone()).is_none(),
+            Step::CreateVolume { name } | Step::DeleteVolume { name, .. } => {
+                self.volumes.insert(name.clone(), problem.clone()).is_none()
+            }
             _ => false,
         }
     }
@@ -70,10 +74,21 @@ impl Constraints {
     }
 
     /// Modifies `world` so that the planner does not choose the failed steps again. A blocked version change is no
-    /// longer wanted, and a pod or a PVC that could not be created gets a placeholder.
+    /// longer wanted, and a pod that could not be created gets a placeholder. A PVC that could not be created or deleted
+    /// counts as terminating, so that only its own member waits for it.
     pub fn apply(&self, world: &mut World) {
         if let (Some(_), Some(now)) = (&self.failures.release, &world.noted.release) {
             world.wanted.release = now.clone();
+        }
+
+        for member in &mut world.members {
+            let awaits_step = match member.volume {
+                Volume::None => !member.leaving,
+                _ => member.leaving || !member.begun,
+            };
+            if awaits_step && self.failures.volumes.contains_key(&member.name) {
+                member.volume = Volume::Leaving { uid: String::new() };
+            }
         }
         if world.wanted.size == 0 {
             return;
@@ -84,12 +99,6 @@ impl Constraints {
             let member = &mut world.members[index];
 
             member.pod = member.pod.take().or(placeholder);
-            if self.failures.volumes.contains_key(&member.name)
-                && member.volume == Volume::None
-                && !member.leaving
-            {
-                member.volume = Volume::Leaving { uid: String::new() };
-            }
         }
     }
 
@@ -98,6 +107,7 @@ impl Constraints {
         let Failures { release, pods, volumes, .. } = &self.failures;
 
         let mut problems = Vec::from_iter(copies::problem(world, self));
+        problems.extend(self.unreadable_restore.clone());
         problems.extend(release.iter().chain(pods.values()).chain(volumes.values()).cloned());
         if pods.is_empty() {
             problems.extend(admission::problem(world, self));

@@ -12,7 +12,7 @@ use super::world::World;
 /// The reasons of a false `Available` condition from which the cluster cannot recover without the user.
 pub(super) const LOST: [&str; 2] = ["QuorumLost", "DataLost"];
 /// Reasons of `Degraded` that stop a change until the user acts.
-const BLOCKING: [&str; 10] = [
+const BLOCKING: [&str; 11] = [
     QUOTA_EXCEEDED,
     REJECTED,
     OTHER_NAMESPACE,
@@ -22,6 +22,7 @@ const BLOCKING: [&str; 10] = [
     "MembersUnreachable",
     "NameTaken",
     "RestoreFailed",
+    "Unreadable",
     "UpgradeBlocked",
 ];
 

@@ -103,7 +103,10 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &versions::first,
         &pods::hibernate,
         &promotion::recover,
-        &bootstrap::restore,
+        &|world| match &constraints.unreadable_restore {
+            Some(problem) => Some(Decision::Background(step::doing(Why::Restoring, &problem.message))),
+            None => bootstrap::restore(world),
+        },
         &bootstrap::birth,
         &versions::correct,
         &promotion::raise_revision,

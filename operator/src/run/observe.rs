@@ -40,6 +40,8 @@ pub struct Objects {
     pub pods: Vec<Arc<Pod>>,
     pub volumes: Vec<Arc<PersistentVolumeClaim>>,
     pub restores: Vec<Arc<EtcdRestore>>,
+    /// If this is set, `restores` is empty, because the others must wait for that one. Only [`Objects::read`] finds it.
+    pub unreadable_restore: Option<Problem>,
 }
 
 impl Objects {
@@ -50,6 +52,7 @@ impl Objects {
             pods: caches.pods.state_filter(|pod| has_owner_named(pod, cluster)),
             volumes: caches.volumes.state_filter(|volume| holds_data_of(volume, cluster)),
             restores: caches.restores.state_filter(|restore| is_for(restore, cluster)),
+            unreadable_restore: None,
         }
     }
 
@@ -70,18 +73,19 @@ impl Objects {
         let known = operator.caches.restores.state_filter(|restore| is_for(restore, cluster));
         let is_under_way = members.iter().any(|member| member.spec.filling);
         let restores = if known.is_empty() && !is_under_way {
-            Vec::new()
+            Ok(Vec::new())
         } else {
             let restores: Api<DeserializeGuard<EtcdRestore>> = Api::namespaced(client.clone(), &namespace);
             let listed = restores.list(&ListParams::default()).await?.items;
-            unreadable::restores(operator, cluster, &members, listed).await?
+            unreadable::restores(&members, listed)
         };
 
         Ok(Self {
             members: members.into_iter().map(Arc::new).collect(),
             pods: own(pods.items, |pod| has_owner_named(pod, cluster)),
             volumes: own(volumes.items, |volume| holds_data_of(volume, cluster)),
-            restores: own(restores, |restore| is_for(restore, cluster)),
+            unreadable_restore: restores.as_ref().err().cloned(),
+            restores: own(restores.unwrap_or_default(), |restore| is_for(restore, cluster)),
         })
     }
 }
@@ -190,7 +194,8 @@ pub async fn observe(
     let cluster_id = responses.list.as_ref().and_then(|list| list.header).map(|header| header.cluster_id);
     let listed = responses.list.map(|list| list.members).unwrap_or_default();
     let origins = origins::observe(operator, cluster, objects, &listed);
-    let constraints = Constraints::new(&world, &origins);
+    let unreadable_restore = objects.unreadable_restore.clone();
+    let constraints = Constraints { unreadable_restore, ..Constraints::new(&world, &origins) };
     Ok(Seen { world, constraints, origins, link, cluster_id, listed, credentials, problems })
 }
 

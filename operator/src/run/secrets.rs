@@ -114,7 +114,17 @@ fn is_owned(secret: &Secret, cluster: &EtcdCluster) -> bool {
     is_orphan(secret, cluster) || is_of(secret, cluster)
 }
 
+/// Returns whether a Secret could have this name. A request for another name may fail with any error.
+fn is_possible_name(name: &str) -> bool {
+    name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '.'))
+}
+
 async fn load(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Result<Option<Known>, Failed> {
+    if !is_possible_name(name) {
+        return Ok(None);
+    }
+
     let uid = cluster.uid().unwrap_or_default();
     let newest = version(operator, cluster, name);
     let known = operator.remember(&uid, |memory| memory.secrets.get(name).cloned());
@@ -255,7 +265,7 @@ pub async fn make_root_password(operator: &Operator, cluster: &EtcdCluster) -> R
     random
         .fill(&mut bytes)
         .map_err(|_| Failed::Other("cannot get random bytes from the operating system".to_owned()))?;
-    let password = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let password = gotext::hex(&bytes);
     let data = [("username".to_owned(), "root".to_owned()), ("password".to_owned(), password)].into();
     write(operator, cluster, (&secret, "kubernetes.io/basic-auth", Then::Stays), data).await
 }

@@ -20,7 +20,7 @@ use super::metrics::Metrics;
 use super::observe::is_of;
 use super::{Failed, log, status};
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore};
-use crate::plan::report::Finding;
+use crate::plan::report::{Finding, Problem};
 
 const REASON: &str = "Unreadable";
 
@@ -97,12 +97,10 @@ pub async fn members(
 
 /// Returns the readable restores. Fails if one that is being downloaded is unreadable, because it would otherwise count as
 /// cancelled, and its PVC would be deleted. Any other has no effect, and the watch reports it.
-pub async fn restores(
-    operator: &Operator,
-    cluster: &EtcdCluster,
+pub fn restores(
     members: &[EtcdMember],
     listed: Vec<DeserializeGuard<EtcdRestore>>,
-) -> Result<Vec<EtcdRestore>, Failed> {
+) -> Result<Vec<EtcdRestore>, Problem> {
     let filling = || members.iter().filter(|member| member.spec.filling && !member.spec.leaving);
     let mut restores = Vec::new();
 
@@ -110,7 +108,7 @@ pub async fn restores(
         match restore.0 {
             Ok(restore) => restores.push(restore),
             Err(invalid) if filling().any(|member| member.spec.restore == invalid.metadata.uid) => {
-                return Err(halt(operator, cluster, describe::<EtcdRestore>(&invalid)).await);
+                return Err(Problem { reason: REASON, message: describe::<EtcdRestore>(&invalid) });
             }
             Err(_) => {}
         }

@@ -47,6 +47,35 @@ fn rejected_settings_replace_no_pod_even_after_a_crash() {
     }
 }
 
+/// The refused deletion used to precede every other step, so that no member got a new pod or a replacement.
+#[test]
+fn a_pvc_that_must_not_be_deleted_holds_up_nothing_else() {
+    for (size, wanted) in [(5, 3), (3, 1), (3, 3)] {
+        let mut cluster = settled(size);
+        cluster.sim.admission.policy = Some(Policy::VolumeDeletions);
+        cluster.sim.size = wanted;
+        if size == wanted {
+            cluster.sim.empty_disk("demo-3");
+        }
+        cluster.turns(40);
+
+        cluster.sim.lose_pod("demo-1");
+        assert!(cluster.turns(10).says("denied by a policy"));
+        assert!(cluster.sim.has_quorum());
+        assert_eq!(cluster.sim.running(), wanted);
+
+        cluster.sim.size = 0;
+        cluster.turns(15);
+        assert_eq!(cluster.sim.running(), 0);
+
+        cluster.sim.size = wanted;
+        cluster.sim.admission.policy = None;
+        cluster.turns(20);
+        assert!(cluster.sim.is_as_wanted());
+        assert_eq!(cluster.sim.volumes.len(), wanted);
+    }
+}
+
 #[test]
 fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
     for (size, room, crashed) in [(3, 0, &["demo-1"][..]), (3, 1, &["demo-1"]), (5, 0, &["demo-1", "demo-5"])]

@@ -23,6 +23,7 @@ pub enum Policy {
     SettingsUnlessDryRun(u32),
     Pods,
     Volumes,
+    VolumeDeletions,
 }
 
 pub(super) fn has_settings(template: &str, settings: u32) -> bool {
@@ -49,7 +50,7 @@ impl Sim {
             Some(Policy::Settings(settings)) => has_settings(template, settings),
             Some(Policy::SettingsUnlessDryRun(settings)) => has_settings(template, settings) && !is_dry_run,
             Some(Policy::Pods) => true,
-            Some(Policy::Volumes) | None => false,
+            Some(Policy::Volumes | Policy::VolumeDeletions) | None => false,
         };
 
         if is_forbidden {
@@ -78,7 +79,11 @@ impl Sim {
         world: &World,
         constraints: &Constraints,
     ) -> Result<(), Problem> {
-        if matches!((step, self.admission.policy), (Step::CreateVolume { .. }, Some(Policy::Volumes))) {
+        if matches!(
+            (step, self.admission.policy),
+            (Step::CreateVolume { .. }, Some(Policy::Volumes))
+                | (Step::DeleteVolume { .. }, Some(Policy::VolumeDeletions))
+        ) {
             return Err(rejection("a PVC", "denied by a policy"));
         }
         let Step::CreatePod { name, as_before, voter, .. } = step else { return Ok(()) };

@@ -24,8 +24,9 @@ impl Sim {
             (2 | 3, _) => {
                 self.template += 1;
                 let new = self.template;
+                let volumes = if new.is_multiple_of(2) { Policy::Volumes } else { Policy::VolumeDeletions };
                 let policies =
-                    [Policy::Settings(new), Policy::SettingsUnlessDryRun(new), Policy::Pods, Policy::Volumes];
+                    [Policy::Settings(new), Policy::SettingsUnlessDryRun(new), Policy::Pods, volumes];
                 self.admission.policy = Some(policies[random.below(policies.len())]);
                 format!("change the settings under {:?}", self.admission)
             }

@@ -26,6 +26,24 @@ async fn an_unreadable_secret_is_not_a_missing_password() {
     }
 }
 
+/// The request for such a Secret failed, and ended every reconcile before its first step.
+#[tokio::test]
+async fn a_member_gets_a_new_pod_although_the_spec_has_an_impossible_name_of_a_secret() {
+    for name in ["keys ", "<your secret>", "other/keys", ".."] {
+        for edit in [json!({"backup": {"url": "s3://b/p", "secret": name}}), json!({"tls": {"secret": name}})]
+        {
+            let server = server(json!({"tls": {}}));
+            assert!(reconcile_once(&server).await);
+            server.change("etcdclusters", "demo", &json!({"spec": edit}));
+            server.remove("pods", "demo-1");
+
+            assert!(reconcile_once(&server).await, "{edit}");
+            assert_eq!(made(&server)["pods"], ["demo-1"], "{edit}");
+            assert_eq!(condition(&server, "Degraded").0, "SecretMissing", "{edit}");
+        }
+    }
+}
+
 /// The list used to be read again. If that failed, the member got no peers, and exited.
 #[tokio::test]
 async fn a_new_member_gets_the_observed_peers_although_no_member_answers_now() {

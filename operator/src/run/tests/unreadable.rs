@@ -77,12 +77,34 @@ async fn a_restore_that_becomes_unreadable_keeps_its_pod_and_its_pvc() {
     let objects = || ["etcdmembers", "pods", "persistentvolumeclaims"].map(|kind| server.all(kind));
     let before = objects();
 
-    assert!(!reconcile_once(&server).await);
+    assert!(reconcile_once(&server).await);
     assert_eq!(objects(), before);
     assert!(condition(&server, "Degraded").1.contains("cannot read the EtcdRestore back"));
+    assert_eq!(condition(&server, "Stalled").0, "Unreadable");
 
     server.remove("etcdrestores", "back");
     assert!(reconcile_once(&server).await);
+    assert_ne!(objects(), before);
+}
+
+#[tokio::test]
+async fn a_member_gets_a_new_pod_while_a_restore_is_unreadable() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+
+    let spec = json!({"cluster": "demo", "toRevision": 1e30});
+    server.put("etcdrestores", json!({"metadata": {"name": "back", "namespace": "shop"}, "spec": spec}));
+    let uid = &server.all("etcdrestores")["back"]["metadata"]["uid"];
+    let mut download = server.all("etcdmembers")["demo-1"].clone();
+    download["metadata"]["name"] = json!("demo-2");
+    download["spec"] =
+        json!({"cluster": "demo", "epoch": 2, "start": "Restore", "filling": true, "restore": uid});
+    server.put("etcdmembers", download.clone());
+    server.remove("pods", "demo-1");
+
+    assert!(reconcile_once(&server).await);
+    assert_eq!(made(&server)["pods"], ["demo-1"]);
+    assert_eq!(server.all("etcdmembers")["demo-2"]["spec"], download["spec"]);
 }
 
 const DEGRADED: &str = "retcd_operator_cluster_degraded{etcd_namespace=\"shop\",etcd_cluster=\"demo\"} 1\n";
