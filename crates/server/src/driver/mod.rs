@@ -14,7 +14,7 @@
 //! - The Raft thread never blocks on another thread or on the disk, except as described below. It reaches the database
 //!   through a handle that cannot wait.
 //! - The apply thread waits for the backend's disk after a membership change, for a snapshot, and if commits are far
-//!   behind ([`store_threads`]).
+//!   behind ([`store_threads`]). Just after a network partition, it delays a compaction until moved watches can be back.
 //! - Entries can be applied before the wal thread has made them durable. A commit of the database then waits, on whichever
 //!   thread it runs, until the Raft thread reports them as durable. The wait also ends if either thread exits.
 //! - The Raft, wal and apply threads leave the freeing of database files to the purge thread, because it can take seconds.
