@@ -44,7 +44,7 @@ pub(super) fn is_rejection(reason: &str) -> bool {
 /// rejection is checked even while nothing is about to stop, so that it stays in the status for as long as it is true.
 pub fn replacements(world: &World, next: &Next, degraded: &str) -> Vec<Replacement> {
     let may_stop = match next {
-        Next::Do(Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. }, _) => true,
+        Next::Do(Step::ChangeMember { change, .. }, _) => replaces_cluster(change),
         Next::Do(step, _) => step.leads_to_stop(),
         Next::Wait(_) | Next::Settled => false,
     };
@@ -69,9 +69,18 @@ pub fn replacements(world: &World, next: &Next, degraded: &str) -> Vec<Replaceme
     restarts.chain(switch).collect()
 }
 
+/// Returns whether all other members are stopped after this change, because a new epoch begins.
+fn replaces_cluster(change: &Change) -> bool {
+    matches!(change, Change::Filled | Change::Alone(..))
+}
+
 /// Returns the member for which an EtcdRestore is going to stop a serving cluster.
 fn successor(world: &World) -> Option<&Member> {
-    match &world.order.as_ref().filter(|_| !world.is_without_quorum())?.source {
+    if world.is_without_quorum() {
+        return None;
+    }
+
+    match &world.order.as_ref()?.source {
         Source::Archive => world.members.iter().find(|member| member.filling && !member.leaving),
         Source::Member { name, .. } => world.left().find(|member| member.name == *name),
     }
@@ -83,14 +92,16 @@ impl Constraints {
         let Err(problem) = result else { return };
 
         // A quota may be full only until the stopped pods are gone.
-        if !Excess::parse(&problem.message).is_some_and(|excess| excess.fits_after(freed)) {
+        let fits_once_stopped =
+            Excess::parse(&problem.message).is_some_and(|excess| excess.fits_after(freed));
+        if !fits_once_stopped {
             self.failed_dry_runs.insert(name.to_owned(), problem);
         }
     }
 }
 
-/// Returns whether a passed dry run disproves a member's recorded rejection. A policy may treat dry runs differently,
-/// but a quota does not.
+/// Returns whether a member's recorded rejection came from a quota. Only then does a dry run that passes disprove it,
+/// because a policy may treat dry runs differently.
 pub fn ends_rejection(world: &World, name: &str) -> bool {
     let rejection = world.member(name).and_then(|member| settings::rejection(world, member));
     rejection.is_some_and(|rejection| reason_of(&rejection.message) == QUOTA_EXCEEDED)
@@ -108,8 +119,8 @@ pub(super) fn holds_restart(world: &World, constraints: &Constraints, member: &M
 /// Postpones the decision to replace a serving cluster with a member that would get no pod.
 pub(super) fn check_switch(constraints: &Constraints, decision: Decision) -> Decision {
     match decision {
-        Decision::Do(Step::ChangeMember { name, change: Change::Filled | Change::Alone(..) }, _)
-            if constraints.failed_dry_runs.contains_key(&name) =>
+        Decision::Do(Step::ChangeMember { name, change }, _)
+            if replaces_cluster(&change) && constraints.failed_dry_runs.contains_key(&name) =>
         {
             Decision::Background(doing(
                 Why::Waiting,

@@ -24,11 +24,16 @@ pub(super) fn restore_obstacle(world: &World) -> Option<String> {
     let mut running = world.current().filter(|member| member.may_vote());
     let (member, reason) = running.find_map(|member| Some((member, obstacle(world, member)?)))?;
 
-    let next = match world.roster {
-        Some(_) if !safety::has_lasting_copies(world) => "wait until the data is on new volumes".to_owned(),
-        None if !has_lasting_newest_data(world) => release_advice(member),
-        _ => return None,
-    };
+    let has_quorum = world.roster.is_some();
+    let is_copied =
+        if has_quorum { safety::has_lasting_copies(world) } else { has_lasting_newest_data(world) };
+    if is_copied {
+        return None;
+    }
+
+    // Only a quorum can copy the data to new members.
+    let next =
+        if has_quorum { "wait until the data is on new volumes".to_owned() } else { release_advice(member) };
     Some(format!("{} is unchanged, because {reason}. Next: {next}. Then repeat the request", world.cluster))
 }
 
@@ -41,20 +46,31 @@ fn has_lasting_newest_data(world: &World) -> bool {
     newest.is_some() && world.current().any(|member| member.has_data() && position(member) == newest)
 }
 
+/// Checks that stopping a member's pod deletes no data that is still needed.
 fn obstacle(world: &World, member: &Member) -> Option<String> {
     let pod = member.pod.as_ref()?;
-    let holds_volume = matches!(member.volume, Volume::Leaving { .. }) && !member.is_stopping();
+    let pod_keeps_volume = matches!(member.volume, Volume::Leaving { .. }) && !member.is_stopping();
+    if !pod_keeps_volume {
+        return None;
+    }
+
     // A restored member serves before it is recorded as a voter.
     let has_served = member.voted || (member.start == Start::Restore && !pod.run.is_job());
+    if !has_served || is_superseded(world, member) || safety::is_allowed(world, &member.name) {
+        return None;
+    }
 
-    let is_superseded = match member.epoch < world.epoch() {
-        true => world.current().any(|member| member.begun && !member.is_lost()),
-        false => world.was_removed(member) && safety::has_serving_voter(world),
-    };
+    Some(format!("the PVC {} is terminating, and its data lasts only as long as its pod", member.name))
+}
 
-    let name = &member.name;
-    (holds_volume && has_served && !is_superseded && !safety::is_allowed(world, name))
-        .then(|| format!("the PVC {name} is terminating, and its data lasts only as long as its pod"))
+/// Returns whether the cluster continues on other data than the member's.
+fn is_superseded(world: &World, member: &Member) -> bool {
+    if member.epoch < world.epoch() {
+        // An epoch begins only when its data is complete, so any of its members that has not lost it will do.
+        return world.current().any(|successor| successor.begun && !successor.is_lost());
+    }
+
+    world.was_removed(member) && safety::has_serving_voter(world)
 }
 
 fn release_advice(member: &Member) -> String {

@@ -1,4 +1,16 @@
 //! Membership changes. They are made one at a time, and never at the cost of the quorum.
+//!
+//! A member is added in these stages:
+//!
+//! 1. [`resize`] creates its EtcdMember.
+//! 2. [`enter`] creates its PVC, adds it to the member list as a learner, and allows it to start.
+//! 3. [`promote`] makes it a voter.
+//!
+//! It is removed in these:
+//!
+//! 1. [`mark_leaving`] records the decision in its EtcdMember.
+//! 2. [`remove_from_list`] removes it from the member list.
+//! 3. [`delete_objects`] deletes its pod, its PVC and its EtcdMember.
 
 use std::time::Duration;
 
@@ -11,45 +23,55 @@ use crate::api::Start;
 
 /// How long a quarantined member has to begin a repair that succeeds.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+/// A voter is removed before its replacement runs only if the cluster has this many, so that at least two copies remain.
+const MIN_VOTERS_FOR_EARLY_REMOVAL: usize = 3;
 /// Substrings of the scheduler's message which mean that other pods keep a pod off the nodes.
 const CROWDED: [&str; 2] = ["anti-affinity", "topology spread"];
 
-/// Removes members that are marked as leaving. Each is first removed from the member list, and then its pod, PVC and
-/// EtcdMember are deleted.
-pub fn leave(world: &World) -> Option<Decision> {
-    let mut beside = None;
-    for member in world.members.iter().filter(|member| member.leaving) {
-        match remove_leaving(world, member) {
-            Some(Decision::Background(doing)) => beside = beside.or(Some(Decision::Background(doing))),
-            None => {}
-            say => return say,
+/// Continues the removal of the members that are marked as leaving. One that must wait does not delay the others.
+pub fn finish_removals(world: &World) -> Option<Decision> {
+    let leaving = world.members.iter().filter(|member| member.leaving);
+
+    let mut first_wait = None;
+    for decision in leaving.filter_map(|member| continue_removal(world, member)) {
+        match decision {
+            Decision::Background(_) => first_wait = first_wait.or(Some(decision)),
+            Decision::Do(..) | Decision::Hold(_) => return Some(decision),
         }
     }
-    beside
+    first_wait
 }
 
-fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
-    let name = &member.name;
-    let why = if member.epoch > world.epoch() { Why::Restoring } else { Why::Shrinking };
-    let say = |step| Some(Decision::Do(step, doing(why, format!("{name} is being removed"))));
-    let wait = |text: &str| Some(Decision::Background(doing(why, format!("{name} {text}"))));
+fn continue_removal(world: &World, member: &Member) -> Option<Decision> {
+    // The cluster never switched to this member's epoch, so it holds no write.
+    let is_abandoned_restore = member.epoch > world.epoch();
+    let why = if is_abandoned_restore { Why::Restoring } else { Why::Shrinking };
+
     if let (Some(roster), Some(peer)) = (&world.roster, world.peer(member)) {
-        return Some(
-            remove(world, roster, peer, why, "is being removed").unwrap_or_else(Decision::Background),
-        );
+        let removal = remove_from_list(world, roster, peer, why, "is being removed");
+        return Some(removal.unwrap_or_else(Decision::Background));
     }
-    // Stop here, and so keep the PVC, if its data may still be needed. The steps below delete the PVC, which is safe
-    // only if a quorum confirms that the member was removed, or if the member was never part of the cluster.
-    if member.begun && member.epoch <= world.epoch() && !world.was_removed(member) {
+
+    // Any other member may still be part of the cluster, and keeps its PVC until a quorum confirms its removal.
+    let may_delete_data = !member.begun || is_abandoned_restore || world.was_removed(member);
+    if !may_delete_data {
         return None;
     }
+    Some(delete_objects(world, member, why))
+}
+
+/// Returns the next step in deleting the pod, the PVC and the EtcdMember of a member that is not part of the cluster.
+fn delete_objects(world: &World, member: &Member, why: Why) -> Decision {
+    let name = &member.name;
+    let perform = |step| Decision::Do(step, doing(why, format!("{name} is being removed")));
+    let wait = |text: &str| Decision::Background(doing(why, format!("{name} {text}")));
 
     match (member.created_pod(), &member.volume) {
         (Some(_), _) if member.is_stopping() => wait("is stopping"),
         (Some(_), Volume::Leaving { .. }) if member.voted && !safety::has_serving_voter(world) => {
             wait("keeps its pod until another voter serves")
         }
-        (Some(pod), _) => say(pods::delete(member, pod)),
+        (Some(pod), _) => perform(pods::delete(member, pod)),
         (None, Volume::Leaving { .. }) => wait("is waiting for its PVC to be deleted"),
         (None, Volume::Here { .. } | Volume::Other { .. }) if world.is_fenced(member) => wait("is fenced"),
         (None, Volume::Here { .. } | Volume::Other { .. })
@@ -58,17 +80,23 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
             wait("keeps its PVC until the voters serve from lasting volumes")
         }
         (None, Volume::Here { uid, .. } | Volume::Other { uid }) => {
-            say(Step::DeleteVolume { name: name.clone(), uid: uid.clone() })
+            perform(Step::DeleteVolume { name: name.clone(), uid: uid.clone() })
         }
-        (None, Volume::None) => say(Step::DeleteMember { name: name.clone() }),
+        (None, Volume::None) => perform(Step::DeleteMember { name: name.clone() }),
     }
 }
 
 /// Marks a member as leaving in its EtcdMember, provided that the other members keep a quorum without it. The mark is
 /// written before the member is removed from the member list. It later proves that the operator made the removal, and
 /// only then does the operator delete the member's PVC.
-fn dismiss(world: &World, roster: &Roster, peer: &Peer, why: Why, reason: &str) -> Result<Decision, Doing> {
-    let removal = remove(world, roster, peer, why, reason)?;
+fn mark_leaving(
+    world: &World,
+    roster: &Roster,
+    peer: &Peer,
+    why: Why,
+    reason: &str,
+) -> Result<Decision, Doing> {
+    let removal = remove_from_list(world, roster, peer, why, reason)?;
     let Some(member) = world.member_of(peer).filter(|member| !member.leaving) else { return Ok(removal) };
 
     let step = Step::ChangeMember { name: member.name.clone(), change: Change::Leave };
@@ -76,7 +104,13 @@ fn dismiss(world: &World, roster: &Roster, peer: &Peer, why: Why, reason: &str) 
 }
 
 /// Removes a member, transferring leadership first if needed. The error says what the removal waits for.
-fn remove(world: &World, roster: &Roster, peer: &Peer, why: Why, reason: &str) -> Result<Decision, Doing> {
+fn remove_from_list(
+    world: &World,
+    roster: &Roster,
+    peer: &Peer,
+    why: Why,
+    reason: &str,
+) -> Result<Decision, Doing> {
     let obstacle =
         adoption::client_obstacle(world, roster, peer).or_else(|| safety::removal_obstacle(world, peer));
     if let Some(obstacle) = obstacle {
@@ -97,30 +131,30 @@ pub fn enter(world: &World) -> Option<Decision> {
         (Start::Join, false) => Why::Growing,
         _ => Why::Starting,
     };
-    let say = |step, text: &str| Some(Decision::Do(step, doing(why, format!("{name} {text}"))));
+    let perform = |step, text: &str| Some(Decision::Do(step, doing(why, format!("{name} {text}"))));
     let change = |change| Step::ChangeMember { name: name.clone(), change };
     let peer = world.peer(member);
     // According to its EtcdMember this member has no data yet, but the member list has it as a voter. Remove it,
     // because a voter that starts without its data could undo acknowledged writes.
     if peer.is_some_and(|peer| !peer.learner) {
-        return say(change(Change::Leave), "has lost its data");
+        return perform(change(Change::Leave), "has lost its data");
     }
     if peer.is_none() && member.start == Start::Join && is_surplus(world, member) {
-        return say(change(Change::Leave), "is no longer needed");
+        return perform(change(Change::Leave), "is no longer needed");
     }
     match member.volume {
-        Volume::None => return say(Step::CreateVolume { name: name.clone() }, "gets a volume"),
+        Volume::None => return perform(Step::CreateVolume { name: name.clone() }, "gets a volume"),
         Volume::Leaving { .. } => {
             return Some(Decision::Background(doing(why, format!("{name} is waiting for its volume"))));
         }
         Volume::Here { .. } | Volume::Other { .. } => {}
     }
     if member.start != Start::Join {
-        return say(change(Change::Begin(None)), "bootstraps the cluster");
+        return perform(change(Change::Begin(None)), "bootstraps the cluster");
     }
     let roster = world.roster.as_ref()?;
     if let Some(peer) = peer {
-        return say(change(Change::Begin(Some(peer.id))), "is in the member list and can start");
+        return perform(change(Change::Begin(Some(peer.id))), "is in the member list and can start");
     }
     if roster.peers.iter().any(|peer| peer.learner) {
         return None;
@@ -133,7 +167,7 @@ pub fn enter(world: &World) -> Option<Decision> {
             format!("{name} cannot join until {} is serving again or has been removed", away.name),
         )));
     }
-    say(Step::AddLearner { name: name.clone() }, "joins as a learner")
+    perform(Step::AddLearner { name: name.clone() }, "joins as a learner")
 }
 
 /// Returns whether the cluster has the desired size even without `member`, which is a new member that has not started
@@ -156,9 +190,9 @@ pub fn need_quorum(world: &World) -> Option<Decision> {
     }
 }
 
-/// Returns whether a member that the operator manages has lost its data. A member without an EtcdMember counts as lost:
-/// if its PVC still existed, the EtcdMember would have been re-created from it.
-fn is_lost(world: &World, peer: &Peer) -> bool {
+/// Returns whether a member that the operator manages has lost its data, or will lose it with its pod. That includes one
+/// without an EtcdMember: if its PVC still existed, the EtcdMember would have been re-created from it.
+fn lacks_lasting_data(world: &World, peer: &Peer) -> bool {
     let has_data = |member: &Member| !member.is_lost() && (member.begun || peer.learner);
     !peer.foreign && !world.current().any(|member| world.peer(member) == Some(peer) && has_data(member))
 }
@@ -175,16 +209,22 @@ pub fn replace_lost(world: &World) -> Option<Decision> {
         return Some(Decision::Do(step, doing(Why::Shrinking, format!("{} was removed", member.name))));
     }
 
-    let absent = roster.peers.iter().filter(|peer| !peer.serves);
-    let decisions = absent.filter_map(|peer| {
-        let reason = match world.member_of(peer) {
-            _ if is_lost(world, peer) => "has lost its data",
-            Some(member) if is_beyond_repair(world, member) => "could not repair its damaged database",
-            _ => return None,
+    let mut first_obstacle = None;
+    for peer in roster.peers.iter().filter(|peer| !peer.serves) {
+        let reason = if lacks_lasting_data(world, peer) {
+            "has lost its data"
+        } else if world.member_of(peer).is_some_and(|member| is_beyond_repair(world, member)) {
+            "could not repair its damaged database"
+        } else {
+            continue;
         };
-        Some(dismiss(world, roster, peer, Why::Replacing, reason))
-    });
-    Some(decisions.min_by_key(Result::is_err)?.unwrap_or_else(Decision::Background))
+
+        match mark_leaving(world, roster, peer, Why::Replacing, reason) {
+            Ok(decision) => return Some(decision),
+            Err(obstacle) => first_obstacle = first_obstacle.or(Some(obstacle)),
+        }
+    }
+    first_obstacle.map(Decision::Background)
 }
 
 /// Returns whether a member stays quarantined for damage. A member whose data only differs may be the correct one.
@@ -196,13 +236,13 @@ fn is_beyond_repair(world: &World, member: &Member) -> bool {
 }
 
 /// Returns the maximum number of members: the desired size, plus one while a serving member is being replaced.
-fn room(world: &World, roster: &Roster) -> usize {
-    world.wanted.size + usize::from(roster.peers.iter().any(|peer| retires(world, peer)))
+fn max_members(world: &World, roster: &Roster) -> usize {
+    world.wanted.size + usize::from(roster.peers.iter().any(|peer| needs_replacement(world, peer)))
 }
 
 /// Returns whether a member is to be replaced.
-fn retires(world: &World, peer: &Peer) -> bool {
-    if peer.foreign { world.wanted.adopt } else { is_lost(world, peer) }
+fn needs_replacement(world: &World, peer: &Peer) -> bool {
+    if peer.foreign { world.wanted.adopt } else { lacks_lasting_data(world, peer) }
 }
 
 /// Promotes a learner that has caught up. No other member joins until then.
@@ -211,26 +251,28 @@ pub fn promote(world: &World) -> Option<Decision> {
     let Some(learner) = roster.peers.iter().find(|peer| peer.learner) else {
         return mark_voters(world);
     };
-    // While all voters are on terminating PVCs, the learner has the only lasting volume, whatever the size.
-    let is_needed = roster.voters().all(|peer| is_lost(world, peer));
-    let is_surplus = !is_needed && roster.peers.len() > room(world, roster).max(1) && !world.wanted.adopt;
-    if !learner.foreign && (is_surplus || is_lost(world, learner)) {
-        return Some(
-            dismiss(world, roster, learner, Why::Shrinking, "is no longer needed")
-                .unwrap_or_else(Decision::Hold),
-        );
+
+    if !learner.foreign && (is_learner_surplus(world, roster) || lacks_lasting_data(world, learner)) {
+        let removal = mark_leaving(world, roster, learner, Why::Shrinking, "is no longer needed");
+        return Some(removal.unwrap_or_else(Decision::Hold));
     }
-    if let Some(say) = replace_first_pod(world, learner).or_else(|| free_a_node(world, roster, learner)) {
-        return Some(say);
+    if let Some(decision) = replace_first_pod(world, learner).or_else(|| free_a_node(world, roster, learner))
+    {
+        return Some(decision);
     }
+
     if let Some(reason) = safety::promotion_obstacle(world, roster, learner) {
         let health = world.state.member(learner.id).and_then(|state| state.health());
-        let decision = match health.is_some_and(|health| health.quarantine() == Quarantine::Damage) {
-            true => dismiss(world, roster, learner, Why::Replacing, "has a damaged database"),
-            false => Err(doing(Why::Growing, format!("{} is not promoted yet: {reason}", learner.name))),
-        };
-        return Some(decision.unwrap_or_else(Decision::Hold));
+        if health.is_some_and(|health| health.quarantine() == Quarantine::Damage) {
+            let removal = mark_leaving(world, roster, learner, Why::Replacing, "has a damaged database");
+            return Some(removal.unwrap_or_else(Decision::Hold));
+        }
+        return Some(Decision::Hold(doing(
+            Why::Growing,
+            format!("{} is not promoted yet: {reason}", learner.name),
+        )));
     }
+
     if learner.serves && roster.can_promote(learner.id) {
         let step = Step::Promote { name: learner.name.clone(), id: learner.id };
         return Some(Decision::Do(
@@ -241,24 +283,37 @@ pub fn promote(world: &World) -> Option<Decision> {
     Some(Decision::Hold(doing(Why::Growing, format!("{} is catching up", learner.name))))
 }
 
+/// Returns whether the member list is too long with the learner, because the size was lowered after it was added.
+fn is_learner_surplus(world: &World, roster: &Roster) -> bool {
+    // While all voters are on terminating PVCs, the learner has the only lasting volume, whatever the size.
+    let has_only_lasting_volume = roster.voters().all(|peer| lacks_lasting_data(world, peer));
+    // An adopted StatefulSet may be larger than the size, and is replaced all the same.
+    if has_only_lasting_volume || world.wanted.adopt {
+        return false;
+    }
+
+    // A size of 0 only stops the members, and never empties the list.
+    roster.peers.len() > max_members(world, roster).max(1)
+}
+
 /// Removes a member before its replacement has joined, if that is the only way to give the replacement a node.
 fn free_a_node(world: &World, roster: &Roster, learner: &Peer) -> Option<Decision> {
     let failure = world.member_of(learner).filter(|member| member.created_pod().is_some())?.pod_failure()?;
     if !CROWDED.iter().any(|words| failure.text.contains(words)) {
         return None;
     }
-    if let Some(scale_down) = leave_behind(world, roster) {
+    if let Some(scale_down) = scale_down_adopted(world, roster) {
         return Some(scale_down);
     }
-    if roster.voters().count() < world.wanted.size.max(3)
-        || world.current().any(|member| is_going(world, member))
-    {
+
+    let has_enough_voters = roster.voters().count() >= world.wanted.size.max(MIN_VOTERS_FOR_EARLY_REMOVAL);
+    if !has_enough_voters || world.current().any(|member| is_removal_pending(world, member)) {
         return None;
     }
 
-    let old = roster.voters().filter(|peer| retires(world, peer)).max_by_key(|peer| peer.place)?;
+    let old = roster.voters().filter(|peer| needs_replacement(world, peer)).max_by_key(|peer| peer.place)?;
     let reason = format!("is removed first, because {} needs its node", learner.name);
-    Some(dismiss(world, roster, old, Why::Replacing, &reason).unwrap_or_else(Decision::Hold))
+    Some(mark_leaving(world, roster, old, Why::Replacing, &reason).unwrap_or_else(Decision::Hold))
 }
 
 /// Replaces the pod of a learner's first start, which the kubelet never restarts, with a pod that the kubelet restarts
@@ -293,81 +348,111 @@ fn mark_voters(world: &World) -> Option<Decision> {
 /// joined.
 pub fn resize(world: &World) -> Option<Decision> {
     let roster = world.roster.as_ref()?;
-    let size = world.wanted.size;
-    // Members that the operator did not create are replaced only during the adoption of a StatefulSet. At other times
-    // they were added by hand, and are ignored.
-    let is_foreign = |peer: &&Peer| peer.foreign && world.wanted.adopt;
+    if let Some(decision) = scale_down_adopted(world, roster) {
+        return Some(decision);
+    }
+
     let is_leaving =
         |peer: &Peer| world.current().any(|member| member.leaving && world.peer(member) == Some(peer));
-    let staying: Vec<_> = roster.peers.iter().filter(|peer| !peer.foreign && !is_leaving(peer)).collect();
-    let good = staying.iter().filter(|peer| !is_lost(world, peer)).count();
-    if let Some(say) = leave_behind(world, roster) {
-        return Some(say);
-    }
-    let last_foreign = roster.peers.iter().filter(is_foreign).max_by_key(|peer| (!peer.serves, peer.place));
-    if good < size && (roster.peers.len() < room(world, roster) || good == 0) {
-        // Finish adding or removing one member before adding the next.
-        let next = || doing(Why::Growing, "waiting for the previous membership change");
-        if world.current().any(|member| is_going(world, member)) {
-            return Some(Decision::Hold(next()));
-        }
-        if world.current().any(|member| !member.begun && !member.leaving) {
-            return Some(Decision::Background(next()));
-        }
-        let name = world.free_name();
-        let why = if last_foreign.is_some() { Why::Adopting } else { Why::Growing };
-        let doing = doing(why, format!("adding {name} as member {} of {size}", good + 1));
-        let step = Step::CreateMember { name, epoch: world.epoch(), start: Start::Join, restore: None };
-        return Some(Decision::Do(step, doing));
-    }
-    if let Some(last) = last_foreign {
-        return Some(
-            remove(world, roster, last, Why::Adopting, "was replaced by a new member")
-                .unwrap_or_else(Decision::Hold),
-        );
-    }
-    if staying.len() > size {
-        // Prefer removing a member that has lost its volume, then one that is not serving, and then one on the fullest
-        // node. The order matters: a replacement is not ready until the first probe after its promotion.
-        let node = |peer: &Peer| world.member_of(peer).and_then(Member::node);
-        let on_same_node = |peer: &Peer| staying.iter().filter(|other| node(other) == node(peer)).count();
-        let loss =
-            |peer: &&&Peer| (is_lost(world, peer), !peer.serves, on_same_node(peer), ordinal(&peer.name));
-        let last = staying.iter().max_by_key(loss)?;
-        let dismiss = |peer: &Peer| dismiss(world, roster, peer, Why::Shrinking, "is removed to scale down");
+    let staying = Vec::from_iter(roster.peers.iter().filter(|peer| !peer.foreign && !is_leaving(peer)));
+    let lasting = staying.iter().filter(|peer| !lacks_lasting_data(world, peer)).count();
 
-        // The quorum may need that member until a voter that stays down is gone. One that is only unready still votes.
-        let is_down = |member: &Member| member.is_overdue() && !member.knows_leader();
-        let stays_down = |peer: &&&Peer| !peer.serves && world.member_of(peer).is_some_and(is_down);
-        let instead = || staying.iter().filter(stays_down).find_map(|peer| dismiss(peer).ok());
-        return Some(dismiss(last).unwrap_or_else(|wait| instead().unwrap_or(Decision::Hold(wait))));
+    // While no member has a lasting volume, none can be removed to make room, so one is added in any case.
+    let has_room = roster.peers.len() < max_members(world, roster) || lasting == 0;
+    if lasting < world.wanted.size && has_room {
+        return Some(add_member(world, roster, lasting + 1));
+    }
+
+    if let Some(adopted) = next_adopted(world, roster) {
+        let removal = remove_from_list(world, roster, adopted, Why::Adopting, "was replaced by a new member");
+        return Some(removal.unwrap_or_else(Decision::Hold));
+    }
+
+    if staying.len() > world.wanted.size {
+        return scale_down(world, roster, &staying);
     }
     None
 }
 
+/// Creates the EtcdMember of the `number`th member, once the previous membership change is complete.
+fn add_member(world: &World, roster: &Roster, number: usize) -> Decision {
+    let waiting = doing(Why::Growing, "waiting for the previous membership change");
+    if world.current().any(|member| is_removal_pending(world, member)) {
+        return Decision::Hold(waiting);
+    }
+    if world.current().any(|member| !member.begun && !member.leaving) {
+        return Decision::Background(waiting);
+    }
+
+    let name = world.free_name();
+    let why = if next_adopted(world, roster).is_some() { Why::Adopting } else { Why::Growing };
+    let doing = doing(why, format!("adding {name} as member {number} of {}", world.wanted.size));
+    Decision::Do(Step::CreateMember { name, epoch: world.epoch(), start: Start::Join, restore: None }, doing)
+}
+
+/// Returns the member of the adopted StatefulSet to replace next: one that is down, or else that of its last pod.
+fn next_adopted<'a>(world: &World, roster: &'a Roster) -> Option<&'a Peer> {
+    // At other times, members that the operator did not create were added by hand, and are left alone.
+    if !world.wanted.adopt {
+        return None;
+    }
+
+    roster.peers.iter().filter(|peer| peer.foreign).max_by_key(|peer| (!peer.serves, peer.place))
+}
+
+/// Marks one of the `staying` members as leaving.
+fn scale_down(world: &World, roster: &Roster, staying: &[&Peer]) -> Option<Decision> {
+    let mark = |peer: &Peer| mark_leaving(world, roster, peer, Why::Shrinking, "is removed to scale down");
+    let node = |peer: &Peer| world.member_of(peer).and_then(Member::node);
+    let on_same_node = |peer: &Peer| staying.iter().filter(|other| node(other) == node(peer)).count();
+
+    // Prefer removing a member that has lost its volume, then one that is not serving, and then one on the fullest
+    // node. The order matters: a replacement is not ready until the first probe after its promotion.
+    let preferred = staying.iter().max_by_key(|peer| {
+        (lacks_lasting_data(world, peer), !peer.serves, on_same_node(peer), ordinal(&peer.name))
+    })?;
+    let obstacle = match mark(preferred) {
+        Ok(decision) => return Some(decision),
+        Err(obstacle) => obstacle,
+    };
+
+    // The quorum may need that member until a voter that stays down is gone. One that is only unready still votes.
+    let stays_down = |member: &Member| member.is_overdue() && !member.knows_leader();
+    for peer in staying.iter().filter(|peer| !peer.serves) {
+        if world.member_of(peer).is_some_and(stays_down)
+            && let Ok(decision) = mark(peer)
+        {
+            return Some(decision);
+        }
+    }
+    Some(Decision::Hold(obstacle))
+}
+
 /// Returns whether the operator should still wait for a member's removal to finish. It does not wait for a pod that is
 /// stuck terminating or for a terminating PVC, because their deletion may never finish.
-fn is_going(world: &World, member: &Member) -> bool {
+fn is_removal_pending(world: &World, member: &Member) -> bool {
     let stops = |pod: &Pod| pod.state != PodState::Leaving { stuck: true };
     member.leaving && (world.peer(member).is_some() || member.pod.as_ref().is_some_and(stops))
 }
 
 /// Scales the adopted StatefulSet down to the pods that are still members. If a member cannot be matched to a pod, all
 /// pods are kept.
-fn leave_behind(world: &World, roster: &Roster) -> Option<Decision> {
-    let pods = world.adopted_pods.filter(|_| world.wanted.adopt)?;
+fn scale_down_adopted(world: &World, roster: &Roster) -> Option<Decision> {
+    if !world.wanted.adopt {
+        return None;
+    }
+
     let mut needed = 0;
     for peer in roster.peers.iter().filter(|peer| peer.foreign) {
         needed = needed.max(peer.place? + 1);
     }
     let needed = i32::try_from(needed).unwrap_or(i32::MAX);
-    let step = Step::ScaleAdopted { replicas: needed };
-    (pods > needed).then(|| {
-        Decision::Do(
-            step,
-            doing(Why::Adopting, format!("scaling the adopted StatefulSet down to {needed} pods")),
-        )
-    })
+    if world.adopted_pods? <= needed {
+        return None;
+    }
+
+    let text = format!("scaling the adopted StatefulSet down to {needed} pods");
+    Some(Decision::Do(Step::ScaleAdopted { replicas: needed }, doing(Why::Adopting, text)))
 }
 
 /// Returns the number at the end of a name.

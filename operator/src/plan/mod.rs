@@ -36,6 +36,7 @@ mod pods;
 mod problems;
 mod promotion;
 pub mod report;
+mod restore_outcome;
 mod rollout;
 mod rollout_slots;
 pub mod safety;
@@ -96,10 +97,10 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &bootstrap::find_records,
         &bootstrap::record_observations,
         &|world| copies::stop(world, constraints),
-        &|world| bootstrap::answer(world, constraints),
+        &|world| restore_outcome::finish(world, constraints),
         &old_members::stop,
         &volumes::correct_claims,
-        &members::leave,
+        &members::finish_removals,
         &versions::first,
         &pods::hibernate,
         &promotion::recover,
@@ -107,8 +108,8 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
             Some(problem) => Some(Decision::Background(step::doing(Why::Restoring, &problem.message))),
             None => bootstrap::restore(world),
         },
-        &bootstrap::birth,
-        &versions::correct,
+        &bootstrap::create_first_member,
+        &versions::change_without_quorum,
         &promotion::raise_revision,
         &pods::open_promoted,
         &|world| pods::create_missing(world, constraints),
@@ -124,7 +125,7 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &members::enter,
         &members::need_quorum,
         &members::replace_lost,
-        &|world| Some(rollout::beside_learner(world, constraints, members::promote(world)?)),
+        &|world| Some(rollout::pass_failing_learner(world, constraints, members::promote(world)?)),
         &members::resize,
         &versions::change,
         &|world| rollout::roll(world, constraints),
@@ -132,7 +133,7 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &volumes::await_expansion,
     ];
 
-    let mut beside = None;
+    let mut first_wait = None;
     for rule in rules {
         match rule(world).map(|decision| admission::check_switch(constraints, decision)) {
             None => {}
@@ -144,13 +145,13 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
                 };
             }
             Some(Decision::Hold(doing)) => return Next::Wait(doing),
-            Some(Decision::Background(doing)) => beside = beside.or(Some(doing)),
+            Some(Decision::Background(doing)) => first_wait = first_wait.or(Some(doing)),
         }
     }
 
     let blocked =
         constraints.failures.release.as_ref().map(|problem| step::doing(Why::Upgrading, &problem.message));
-    beside.or(blocked).map_or(Next::Settled, Next::Wait)
+    first_wait.or(blocked).map_or(Next::Settled, Next::Wait)
 }
 
 /// Describes the progress of the current EtcdRestore.

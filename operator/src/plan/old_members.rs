@@ -34,48 +34,57 @@ pub(super) fn undo_hint(world: &World) -> String {
 ///
 /// The leader runs until the others are too few to commit a write without it. Its volume then has every acknowledged write.
 pub fn stop(world: &World) -> Option<Decision> {
-    let mut members: Vec<_> = world.left().collect();
-    members.sort_by_key(|member| member.is_last_leader);
+    let (leaders, followers): (Vec<_>, Vec<_>) = world.left().partition(|member| member.is_last_leader);
 
     let mut stopping = Vec::new();
-    for member in members {
+    for member in followers.into_iter().chain(leaders) {
         let Some(pod) = member.created_pod() else { continue };
-        match pod.state {
-            PodState::Leaving { stuck: true } if !may_serve(world, member.epoch, None) => {}
-            PodState::Leaving { .. } => stopping.push(member),
-            _ if member.is_last_leader
-                && !stopping.is_empty()
-                && may_serve(world, member.epoch, Some(&member.name)) => {}
-            _ => {
-                return Some(Decision::Do(
-                    pods::delete(member, pod),
-                    why(world, format!("stopping {}", member.name)),
-                ));
+
+        if let PodState::Leaving { stuck } = pod.state {
+            let is_harmless = stuck && !could_form_quorum(world, member.epoch, None);
+            if !is_harmless {
+                stopping.push(member);
             }
+            continue;
+        }
+
+        let must_outlast_followers = member.is_last_leader
+            && !stopping.is_empty()
+            && could_form_quorum(world, member.epoch, Some(&member.name));
+        if !must_outlast_followers {
+            let text = format!("stopping {}", member.name);
+            return Some(Decision::Do(pods::delete(member, pod), why(world, text)));
         }
     }
 
-    Some(Decision::Hold(why(world, problems::awaited_stops(&stopping)?)))
+    if stopping.is_empty() {
+        return None;
+    }
+    problems::awaited_stops(&stopping).map(|text| Decision::Hold(why(world, text)))
 }
 
 /// Returns whether the members of `epoch` that still have a pod could form a quorum, apart from the member `without`.
-fn may_serve(world: &World, epoch: Epoch, without: Option<&String>) -> bool {
-    // Do not count a member that was promoted into `epoch` but whose pod was never restarted for the promotion. That
-    // pod still runs as a member of the epoch before.
-    let ran = |member: &&Member| !member.alone || member.pod.as_ref().is_none_or(|pod| pod.run == Run::Alone);
-    // Count a member that was restored from an archive as a voter, even if the operator never saw it as one. It starts
-    // as a single-member cluster, so it forms a quorum by itself.
-    let votes = |member: &&Member| {
-        member.voted
-            || (member.start == Start::Restore && member.pod.as_ref().is_none_or(|pod| !pod.run.is_job()))
-    };
-    let members = world.left().filter(|member| member.epoch == epoch).filter(votes).filter(ran);
-    let (there, gone): (Vec<_>, Vec<_>) =
-        members.partition(|member| member.pod.is_some() && Some(&member.name) != without);
+fn could_form_quorum(world: &World, epoch: Epoch, without: Option<&String>) -> bool {
+    let voters = world.left().filter(|member| member.epoch == epoch && is_voter_of_its_epoch(member));
+    let (running, absent): (Vec<_>, Vec<_>) =
+        voters.partition(|member| member.pod.is_some() && Some(&member.name) != without);
 
     // A leaving member may be out of the member list already, which makes the quorum smaller.
-    let listed = gone.iter().filter(|member| !member.leaving).count();
-    types::quorum::is_reached(there.len(), there.len() + listed)
+    let absent_but_listed = absent.iter().filter(|member| !member.leaving).count();
+    types::quorum::is_reached(running.len(), running.len() + absent_but_listed)
+}
+
+fn is_voter_of_its_epoch(member: &Member) -> bool {
+    let run = member.pod.as_ref().map(|pod| pod.run);
+
+    // Its pod was never restarted for the promotion, and still runs as a member of the epoch before.
+    if member.alone && run.is_some_and(|run| run != Run::Alone) {
+        return false;
+    }
+
+    // A restored member starts as a single-member cluster, so it is a voter even if the operator never saw it as one.
+    let is_restored = member.start == Start::Restore && !run.is_some_and(Run::is_job);
+    member.voted || is_restored
 }
 
 fn why(world: &World, text: String) -> Doing {
@@ -89,7 +98,7 @@ fn was_restored(world: &World) -> bool {
 
 /// Deletes the EtcdMembers of earlier epochs whose PVCs are gone.
 pub fn delete_records(world: &World) -> Option<Decision> {
-    // `may_serve` needs the number of voters for as long as any of them has a pod.
+    // `could_form_quorum` needs the number of voters for as long as any of them has a pod.
     let has_stopped = |epoch| world.left().all(|member| member.epoch != epoch || member.pod.is_none());
     let member = world.left().find(|member| has_stopped(member.epoch) && member.volume == Volume::None)?;
     let name = member.name.clone();

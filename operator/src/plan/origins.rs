@@ -36,9 +36,13 @@ pub enum Update {
 
 impl Origins {
     /// Returns the namespace of a member's data, if there is evidence. The stored peer URL outranks the PVC.
-    fn of(&self, world: &World, member: &Member) -> Option<&String> {
+    fn namespace_of(&self, world: &World, member: &Member) -> Option<&String> {
         let has_data = member.begun && !matches!(member.volume, Volume::Other { .. });
-        let volume = self.volumes.get(&member.name).filter(|_| has_data)?;
+        if !has_data {
+            return None;
+        }
+
+        let volume = self.volumes.get(&member.name)?;
         let stored = world.peer(member).and_then(|peer| self.in_peer_urls.get(&peer.id));
 
         stored.or(volume.recorded.as_ref()).or(volume.of_original.as_ref())
@@ -47,7 +51,8 @@ impl Origins {
     /// Returns the members whose data belongs to another namespace, and that namespace.
     pub(super) fn foreign(&self, world: &World) -> BTreeMap<String, String> {
         let foreign = |member: &Member| {
-            let namespace = self.of(world, member).filter(|namespace| **namespace != self.namespace)?;
+            let namespace =
+                self.namespace_of(world, member).filter(|namespace| **namespace != self.namespace)?;
             Some((member.name.clone(), namespace.clone()))
         };
         world.members.iter().filter_map(foreign).collect()
@@ -59,18 +64,24 @@ impl Origins {
             return vec![Update::PeerUrl { name: peer.name.clone(), id: peer.id }];
         }
 
-        let update = |member: &Member| {
-            let observed = self.of(world, member)?;
+        let mut updates = Vec::new();
+        for member in &world.members {
+            let Some(observed) = self.namespace_of(world, member) else { continue };
             let volume = &self.volumes[&member.name];
 
-            // Without the annotation, a copy whose original still exists would not start again.
-            let is_movable = copies::single_member(world).is_some_and(|single| single.name == member.name)
-                && volume.of_original.is_none();
-            let namespace = (!is_movable).then(|| observed.clone());
+            // The annotation keeps a copy of the PVC from starting in another namespace. A sole member has no peers
+            // that its copy could disturb, so it gets none. But if it is itself a copy, and the original still exists,
+            // it needs the annotation to start again.
+            let is_sole_member =
+                copies::single_member(world).is_some_and(|single| single.name == member.name);
+            let wanted =
+                if is_sole_member && volume.of_original.is_none() { None } else { Some(observed.clone()) };
 
-            (namespace != volume.recorded).then(|| Update::Volume { name: member.name.clone(), namespace })
-        };
-        world.members.iter().filter_map(update).collect()
+            if wanted != volume.recorded {
+                updates.push(Update::Volume { name: member.name.clone(), namespace: wanted });
+            }
+        }
+        updates
     }
 }
 

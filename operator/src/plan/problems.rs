@@ -45,8 +45,10 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
     found.extend(foreign_absence(world));
     found.extend(rollout::held_repair(world));
 
-    found.sort_by_key(|problem| problem.reason == "NotServing");
-    found
+    // The first problem gives the condition its reason.
+    let (unexplained, explained): (Vec<_>, Vec<_>) =
+        found.into_iter().partition(|problem| problem.reason == "NotServing");
+    [explained, unexplained].concat()
 }
 
 /// Returns what is known about why a member does not serve.
@@ -268,13 +270,17 @@ fn not_serving(world: &World, name: &str) -> Problem {
     Problem { reason: "NotServing", message }
 }
 
-/// Returns the problem of a member's pod or volume.
 fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
-    let name = &member.name;
-    let problem = |reason, message| Some(Problem { reason, message });
     if member.leaving {
         return None;
     }
+    volume_problem(world, member).or_else(|| pod_problem(world, member))
+}
+
+fn volume_problem(world: &World, member: &Member) -> Option<Problem> {
+    let name = &member.name;
+    let problem = |reason, message| Some(Problem { reason, message });
+
     if member.begun && member.epoch == world.epoch() && !member.has_volume() {
         if matches!(member.volume, Volume::Other { .. }) && world.is_without_quorum() {
             let text = format!(
@@ -283,7 +289,9 @@ fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
             );
             return problem("VolumeLost", text);
         }
-        if member.may_vote() {
+
+        let runs_on_terminating_pvc = member.may_vote();
+        if runs_on_terminating_pvc {
             let text = format!(
                 "The PVC {name} is terminating, and its data lasts only as long as its pod. Next: keep the pod running \
                  until the data is on new volumes, which needs a quorum"
@@ -292,6 +300,7 @@ fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
         }
         return problem("VolumeLost", format!("{name} has lost its volume"));
     }
+
     if world.was_removed(member) {
         let next = match safety::is_sound(world) {
             true => format!("when its data is no longer needed, delete the PVC {name}"),
@@ -300,6 +309,7 @@ fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
         let text = format!("{name} was removed from the member list, but not by the operator. Next: {next}");
         return problem("RemovedByOthers", text);
     }
+
     if let Volume::Here { grow: Grow::Refused(reason), .. } = &member.volume {
         let text = format!(
             "The volume of {name} cannot be expanded: {reason}. Next: raise the namespace's storage quota, or set \
@@ -307,90 +317,91 @@ fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
         );
         return problem("VolumeCannotGrow", text);
     }
+    None
+}
+
+fn pod_problem(world: &World, member: &Member) -> Option<Problem> {
     // The failure to create a pod is reported with the API server's own reason.
-    if let Some(PodFailure { kind, text }) = member.created_pod().and(member.pod_failure()) {
-        // A failed restore does not degrade a cluster that has a quorum. The EtcdRestore reports the failure.
-        if kind.is_failed_restore() && !world.is_without_quorum() {
-            return None;
+    member.created_pod()?;
+    let PodFailure { kind, text } = member.pod_failure()?;
+
+    // A failed restore does not degrade a cluster that has a quorum. The EtcdRestore reports the failure.
+    if kind.is_failed_restore() && !world.is_without_quorum() {
+        return None;
+    }
+
+    let problem =
+        |reason, next: &str| Problem { reason, message: format!("{}: {text}. Next: {next}", member.name) };
+    let (reason, next) = match kind {
+        PodFailureKind::Image => ("ImageMissing", "correct spec.image or spec.version"),
+        PodFailureKind::Schedule => {
+            return Some(problem("Unschedulable", &scheduling_advice(world, member, text)));
         }
-        let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
-        let choose_data = choose_data(world);
-        let (reason, next) = match kind {
-            PodFailureKind::Image => ("ImageMissing", "correct spec.image or spec.version"),
-            PodFailureKind::Schedule if says(&BOUND_DISKS) && says(&FULL_NODES) => (
-                "Unschedulable",
-                "free resources on the node that has the member's disk, uncordon that node, or bring it back online",
-            ),
-            PodFailureKind::Schedule if says(&BOUND_DISKS) && member.filling => (
-                "Unschedulable",
-                "bring back the node that has the disk for the restored data, or delete the PVC with the member's name to \
-                 download the data again",
-            ),
-            PodFailureKind::Schedule if says(&BOUND_DISKS) && !safety::can_replace(world, member) => {
-                return problem(
-                    "Unschedulable",
-                    format!("{name}: {text}. Next: {}", keep_disk(world, member)),
-                );
-            }
-            PodFailureKind::Schedule if says(&BOUND_DISKS) => (
-                "Unschedulable",
-                "bring back the node that has the member's disk. If that node is permanently lost, delete the PVC with \
-                 the member's name. The operator then replaces the member",
-            ),
-            PodFailureKind::Schedule if text.to_lowercase().contains("volume") => (
-                "Unschedulable",
-                "run `kubectl describe pvc`. If the storage class is wrong, correct storage.className",
-            ),
-            PodFailureKind::Schedule if says(&["anti-affinity"]) => {
-                ("Unschedulable", "add, uncordon or bring back a node, or relax pod.affinity")
-            }
-            PodFailureKind::Schedule => ("Unschedulable", "free resources on the nodes, or change spec.pod"),
-            PodFailureKind::Config => ("ConfigMissing", "create the missing Secret or ConfigMap"),
-            PodFailureKind::Memory => ("OutOfMemory", "raise pod.resources.limits.memory"),
-            PodFailureKind::DiskFull
-                if matches!(member.volume, Volume::Here { grow: Grow::UnderWay, .. }) =>
-            {
-                (
-                    "DiskFull",
-                    "wait until the member's volume has been expanded: check with `kubectl describe pvc`",
-                )
-            }
-            PodFailureKind::DiskFull => {
-                ("DiskFull", "raise storage.size; the member then restarts within five minutes")
-            }
-            PodFailureKind::Data => {
-                let replaced = "no action is needed: the operator replaces this member";
-                ("DataDamaged", damage_advice(world, member, replaced))
-            }
-            PodFailureKind::Refused => ("DataDiffer", choose_data.as_str()),
-            PodFailureKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
-            PodFailureKind::RestoreRejected | PodFailureKind::ArchiveEmpty => (
-                "RestoreFailed",
-                "correct the URL or the recovery target of the restore. If the error says that the latest changes are \
+        PodFailureKind::Config => ("ConfigMissing", "create the missing Secret or ConfigMap"),
+        PodFailureKind::Memory => ("OutOfMemory", "raise pod.resources.limits.memory"),
+        PodFailureKind::DiskFull if matches!(member.volume, Volume::Here { grow: Grow::UnderWay, .. }) => (
+            "DiskFull",
+            "wait until the member's volume has been expanded: check with `kubectl describe pvc`",
+        ),
+        PodFailureKind::DiskFull => {
+            ("DiskFull", "raise storage.size; the member then restarts within five minutes")
+        }
+        PodFailureKind::Data => {
+            let replaced = "no action is needed: the operator replaces this member";
+            ("DataDamaged", damage_advice(world, member, replaced))
+        }
+        PodFailureKind::Refused => return Some(problem("DataDiffer", &choose_data(world))),
+        // A new cluster then starts empty, and without an EtcdRestore the member is about to be discarded.
+        PodFailureKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
+        PodFailureKind::RestoreRejected | PodFailureKind::ArchiveEmpty => (
+            "RestoreFailed",
+            "correct the URL or the recovery target of the restore. If the error says that the latest changes are \
                  lost, set `line` and `toRevision` to the values in the error, and set no other recovery target. To \
                  start an empty cluster when the archive is empty, set spec.restore.ifArchiveHasData",
-            ),
-            PodFailureKind::RestoreInterrupted => (
-                "RestoreRetrying",
-                "check the archive's URL, its Secret and the network. The restore is retried",
-            ),
-            PodFailureKind::Newer => {
-                ("Crashing", "no action is needed: the operator switches to a newer version")
-            }
-            PodFailureKind::Crash if text.contains("permission denied") => (
-                "Crashing",
-                "let group 65532 write to the volume, or set `pod.securityContext: {}` so that the image or the \
+        ),
+        PodFailureKind::RestoreInterrupted => {
+            ("RestoreRetrying", "check the archive's URL, its Secret and the network. The restore is retried")
+        }
+        PodFailureKind::Newer => {
+            ("Crashing", "no action is needed: the operator switches to a newer version")
+        }
+        PodFailureKind::Crash if text.contains("permission denied") => (
+            "Crashing",
+            "let group 65532 write to the volume, or set `pod.securityContext: {}` so that the image or the \
                     platform chooses the user",
-            ),
-            PodFailureKind::Crash if text.contains("empty password") => {
-                ("Crashing", "set a non-empty 'password' key in the root Secret")
-            }
-            PodFailureKind::Crash => (
-                "Crashing",
-                "read the member's log with `kubectl logs`. If a flag is wrong, correct spec.flags",
-            ),
-        };
-        return problem(reason, format!("{name}: {text}. Next: {next}"));
-    }
-    None
+        ),
+        PodFailureKind::Crash if text.contains("empty password") => {
+            ("Crashing", "set a non-empty 'password' key in the root Secret")
+        }
+        PodFailureKind::Crash => {
+            ("Crashing", "read the member's log with `kubectl logs`. If a flag is wrong, correct spec.flags")
+        }
+    };
+    Some(problem(reason, next))
+}
+
+/// Returns the advice for the scheduler's `message`.
+fn scheduling_advice(world: &World, member: &Member, message: &str) -> String {
+    let says = |words: &[&str]| words.iter().any(|words| message.contains(words));
+
+    let advice = if !says(&BOUND_DISKS) {
+        if message.to_lowercase().contains("volume") {
+            "run `kubectl describe pvc`. If the storage class is wrong, correct storage.className"
+        } else if message.contains("anti-affinity") {
+            "add, uncordon or bring back a node, or relax pod.affinity"
+        } else {
+            "free resources on the nodes, or change spec.pod"
+        }
+    } else if says(&FULL_NODES) {
+        "free resources on the node that has the member's disk, uncordon that node, or bring it back online"
+    } else if member.filling {
+        "bring back the node that has the disk for the restored data, or delete the PVC with the member's name to \
+         download the data again"
+    } else if safety::can_replace(world, member) {
+        "bring back the node that has the member's disk. If that node is permanently lost, delete the PVC with the \
+         member's name. The operator then replaces the member"
+    } else {
+        return keep_disk(world, member);
+    };
+    advice.to_owned()
 }

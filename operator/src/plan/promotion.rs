@@ -1,8 +1,8 @@
 //! Restarts a cluster from the data of one member.
 
 use super::step::{Change, Step, Why, doing};
-use super::world::{PodFailureKind, PodState, RestoreRequest, Run, Source, World};
-use super::{Decision, fencing};
+use super::world::{Pod, PodFailureKind, PodState, RestoreRequest, Run, Source, World};
+use super::{Decision, fencing, pods};
 use crate::api::{Program, names};
 
 /// Restarts the cluster from one member's data, as a single-member cluster (`kubectl etcd promote`).
@@ -53,37 +53,43 @@ pub fn raise_revision(world: &World) -> Option<Decision> {
         return Some(Decision::Do(step, doing));
     };
 
-    let delete = Step::DeletePod { name: name.clone(), uid: pod.uid.clone() };
-    let finish = |outcome| Step::ChangeMember { name, change: Change::Raised(outcome) };
+    if member.is_stopping() {
+        return Some(Decision::Hold(doing));
+    }
+
+    let is_outdated =
+        member.created_pod().is_some() && pod.template != raise_template(template, member.epoch);
+    if pod.run != Run::Raise || is_outdated {
+        return Some(Decision::Do(pods::delete(member, pod), doing));
+    }
+
+    if let Some(outcome) = raise_outcome(world, pod) {
+        return Some(Decision::Do(Step::ChangeMember { name, change: Change::Raised(outcome) }, doing));
+    }
+    // The pod has ended without an outcome, because it was evicted or killed. The next one tries again.
+    if matches!(pod.state, PodState::Ended { rested: true, .. }) {
+        return Some(Decision::Do(pods::delete(member, pod), doing));
+    }
+    Some(Decision::Hold(doing))
+}
+
+/// Returns whether the pod has raised the revision or has failed for good, or `None` if that is still open.
+fn raise_outcome(world: &World, pod: &Pod) -> Option<Result<(), String>> {
     let is_upstream = world.noted.release.as_ref().is_some_and(|release| release.program == Program::Etcd);
-    let step = match &pod.state {
-        PodState::Leaving { .. } => return Some(Decision::Hold(doing)),
-        _ if pod.run != Run::Raise
-            || pod.template != raise_template(template, member.epoch) && !pod.uid.is_empty() =>
-        {
-            delete
-        }
-        PodState::Ended { trouble: None, .. } => finish(Ok(())),
-        PodState::Ended { trouble: Some(failure), .. } if failure.kind != PodFailureKind::Schedule => {
-            finish(Err(failure.text.clone()))
-        }
-        PodState::Ended { rested: true, .. } => delete,
-        // An injected sidecar keeps the pod from ending.
-        PodState::Down(Some(failure))
-            if matches!(
-                failure.kind,
-                PodFailureKind::Crash | PodFailureKind::Memory | PodFailureKind::DiskFull
-            ) =>
-        {
-            finish(Err(failure.text.clone()))
-        }
-        // The member itself does not need the image with retcd's tools.
-        PodState::Down(Some(failure)) if failure.kind == PodFailureKind::Image && is_upstream => {
-            finish(Err(failure.text.clone()))
-        }
-        _ => return Some(Decision::Hold(doing)),
+
+    let (failure, is_final) = match &pod.state {
+        PodState::Ended { trouble: None, .. } => return Some(Ok(())),
+        PodState::Ended { trouble: Some(failure), .. } => (failure, failure.kind != PodFailureKind::Schedule),
+        PodState::Down(Some(failure)) => match failure.kind {
+            // The container has failed, and an injected sidecar keeps the pod from ending.
+            PodFailureKind::Crash | PodFailureKind::Memory | PodFailureKind::DiskFull => (failure, true),
+            // A member of upstream etcd can start without the image that has retcd's tools.
+            PodFailureKind::Image => (failure, is_upstream),
+            _ => return None,
+        },
+        _ => return None,
     };
-    Some(Decision::Do(step, doing))
+    is_final.then(|| Err(failure.text.clone()))
 }
 
 /// Returns the fingerprint of the pod that raises the revision. The result of an earlier promotion's pod does not count.

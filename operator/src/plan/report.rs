@@ -1,7 +1,7 @@
 //! Derives the conditions of a cluster. Each message states the problem and the next step.
 
 use super::step::{Next, Why};
-use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Volume, World};
+use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Roster, Volume, World};
 use super::{copies, kstatus, old_members, problems, safety};
 use crate::api::Start;
 
@@ -45,126 +45,149 @@ fn small_volume(world: &World) -> Option<Finding> {
     })
 }
 
-/// Derives `Ready`, the summary condition for generic tools.
+/// Derives `Ready`, the summary condition for generic tools. `others` begins with `Available`.
 fn ready(world: &World, others: &[Finding]) -> Finding {
     let serving =
         world.roster.as_ref().map_or(0, |roster| roster.voters().filter(|peer| peer.serves).count());
     let is_stopped = world.wanted.size == 0 && !world.members.iter().any(|member| member.pod.is_some());
-    let is_serving = world.wanted.size > 0 && others[0].holds && serving >= world.wanted.size;
+    let available = &others[0];
+    let is_serving = world.wanted.size > 0 && available.holds && serving >= world.wanted.size;
     let holds = (is_stopped || is_serving) && world.conflicting_volumes.is_empty();
-    let chosen = chosen(others);
+    let source = most_important(others);
     // `Ready` takes its reason and message from the most important condition. If that is `Degraded` although `Ready` is
     // true, take them from `Available` instead.
     let Finding { reason, message, .. } =
-        if holds && chosen.kind == "Degraded" { &others[0] } else { chosen }.clone();
+        if holds && source.kind == "Degraded" { available } else { source }.clone();
     Finding { kind: "Ready", holds, reason, message }
 }
 
 fn available(world: &World, paused: bool, problems: &[Problem]) -> Finding {
-    let finding = |holds, reason, message: String| Finding { kind: "Available", holds, reason, message };
     if world.beginner().is_some() {
-        return finding(false, "Starting", "The first member is restarting after bootstrap".to_owned());
+        return unavailable("Starting", "The first member is restarting after bootstrap");
     }
     if let Some(roster) = &world.roster {
-        if world.state.alarm() == Some("CORRUPT") {
-            return finding(
-                false,
-                "NotServing",
-                "The CORRUPT alarm makes the members refuse requests".to_owned(),
-            );
-        }
-        if !roster.voters().any(|peer| peer.serves) {
-            let reason = if world.current().any(Member::is_overdue) { "NotServing" } else { "Starting" };
-            return finding(false, reason, "The members have a quorum, but none of them is ready".to_owned());
-        }
-
-        let serving = roster.peers.iter().filter(|peer| peer.serves).count();
-        let text = format!("{serving} of {} members are serving", roster.peers.len());
-        return finding(true, "Serving", text);
+        return with_member_list(world, roster);
     }
     if world.wanted.size == 0 {
-        let text = match world.members.iter().any(|member| member.pod.is_some()) {
-            true => "spec.size is 0, but some members have not stopped. Next: read the Progressing condition",
-            false => "All members are stopped. Next: set spec.size to start them",
-        };
-        return finding(false, "Hibernated", text.to_owned());
+        return hibernated(world);
     }
     if !world.is_without_quorum() {
-        // The pods of a failed node stay ready for a while, so a voter's own answer weighs more.
-        let answering = || world.current().filter(|member| member.voted && member.answer.is_some());
-        let has_no_leader = |member: &Member| {
-            !member.is_ready() && member.answer.as_ref().is_some_and(|answer| answer.leader == 0)
-        };
-        if answering().next().is_some() && answering().all(has_no_leader) {
-            let text = "The members that answer have no leader. Next: check the nodes of the other members";
-            return finding(false, "NoQuorum", text.to_owned());
-        }
-
-        let text = "The members seem to have a quorum, but the operator cannot confirm it";
-        return finding(true, "Serving", text.to_owned());
+        return unconfirmed(world);
     }
+
+    before_start(world, problems).unwrap_or_else(|| without_quorum(world, paused))
+}
+
+fn serving(message: impl Into<String>) -> Finding {
+    Finding { kind: "Available", holds: true, reason: "Serving", message: message.into() }
+}
+
+fn unavailable(reason: &'static str, message: impl Into<String>) -> Finding {
+    Finding { kind: "Available", holds: false, reason, message: message.into() }
+}
+
+fn with_member_list(world: &World, roster: &Roster) -> Finding {
+    if world.state.alarm() == Some("CORRUPT") {
+        return unavailable("NotServing", "The CORRUPT alarm makes the members refuse requests");
+    }
+    if !roster.voters().any(|peer| peer.serves) {
+        let reason = if world.current().any(Member::is_overdue) { "NotServing" } else { "Starting" };
+        return unavailable(reason, "The members have a quorum, but none of them is ready");
+    }
+
+    let count = roster.peers.iter().filter(|peer| peer.serves).count();
+    serving(format!("{count} of {} members are serving", roster.peers.len()))
+}
+
+fn hibernated(world: &World) -> Finding {
+    let text = if world.members.iter().any(|member| member.pod.is_some()) {
+        "spec.size is 0, but some members have not stopped. Next: read the Progressing condition"
+    } else {
+        "All members are stopped. Next: set spec.size to start them"
+    };
+    unavailable("Hibernated", text)
+}
+
+/// The member list cannot be read, but a pod is ready or a member knows a leader.
+fn unconfirmed(world: &World) -> Finding {
+    // The pods of a failed node stay ready for a while, so a voter's own answer weighs more.
+    let answering = Vec::from_iter(world.current().filter(|member| member.voted && member.answer.is_some()));
+    let have_no_leader = answering.iter().all(|member| !member.is_ready() && !member.knows_leader());
+    if !answering.is_empty() && have_no_leader {
+        let text = "The members that answer have no leader. Next: check the nodes of the other members";
+        return unavailable("NoQuorum", text);
+    }
+
+    serving("The members seem to have a quorum, but the operator cannot confirm it")
+}
+
+/// Explains the lack of a quorum if the cluster has not started from its current data yet.
+fn before_start(world: &World, problems: &[Problem]) -> Option<Finding> {
     if world.has_incomplete_records() && (world.is_born() || !world.strays.is_empty()) {
-        return finding(false, "Starting", "The cluster has not started from its PVCs yet".to_owned());
+        return Some(unavailable("Starting", "The cluster has not started from its PVCs yet"));
     }
     if let Some(problem) = problems.iter().find(|problem| problem.reason == copies::OTHER_NAMESPACE) {
-        return finding(false, problem.reason, problem.message.clone());
+        return Some(unavailable(problem.reason, &problem.message));
     }
     if !world.is_born() && !world.current().any(Member::is_lost) {
-        return finding(false, "Starting", "The first member has not served yet".to_owned());
+        return Some(unavailable("Starting", "The first member has not served yet"));
     }
-    if let Some(seed) = world.seed().filter(|seed| seed.pod_failure().is_none() && !seed.is_on_lost_node()) {
-        let (reason, data) =
-            if seed.alone { ("Recovering", "its own") } else { ("Restoring", "the restored") };
-        let next = problems::recovery_advice(world).unwrap_or_else(|| "wait".to_owned());
-        return finding(false, reason, format!("{} is starting with {data} data. Next: {next}", seed.name));
-    }
+
+    let seed = world.seed().filter(|seed| seed.pod_failure().is_none() && !seed.is_on_lost_node())?;
+    let (reason, data) = if seed.alone { ("Recovering", "its own") } else { ("Restoring", "the restored") };
+    let next = problems::recovery_advice(world).unwrap_or_else(|| "wait".to_owned());
+    Some(unavailable(reason, format!("{} is starting with {data} data. Next: {next}", seed.name)))
+}
+
+/// Says whether the quorum can return, which depends on the members that still have their data.
+fn without_quorum(world: &World, paused: bool) -> Finding {
     // A learner that has no data yet, or is being removed, cannot help to form a quorum.
     let is_idle_learner =
         |member: &Member| member.start == Start::Join && !member.voted && (!member.joined || member.leaving);
-    let counted = || {
-        world.current().filter(|member| member.begun && !is_idle_learner(member) && !member.may_be_removed())
-    };
-    let good: Vec<_> = counted().filter(|member| member.may_vote()).collect();
-    if good.is_empty() {
-        let has_volume =
-            |member: &Member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. });
-        let text = match world.is_born() {
-            true if world.current().any(has_volume) => {
-                "No member can start on its volume. Next: keep the PVCs, and read the Degraded condition. Restore a \
-                 backup with an EtcdRestore, or fence a member and salvage its files"
-            }
-            true if world.left().any(Member::has_data) => {
-                "The volumes of all current members are lost. Next: promote a LeftBehind member, or restore a backup with \
-                 an EtcdRestore"
-            }
-            true => "All volumes are lost. Next: restore the data from a backup with an EtcdRestore",
-            false => {
-                "The first member lost its volume before it started serving. Next: delete the EtcdCluster and \
-                 create it again"
-            }
-        };
-        return finding(false, "DataLost", text.to_owned());
+    let counted =
+        world.current().filter(|member| member.begun && !is_idle_learner(member) && !member.may_be_removed());
+    let (with_data, lost): (Vec<_>, Vec<_>) = counted.partition(|member| member.may_vote());
+    let members = with_data.len() + lost.len();
+
+    if with_data.is_empty() {
+        return unavailable("DataLost", data_loss_text(world));
     }
-    let held = good.iter().map(|member| held_by(world, member)).collect::<Vec<_>>().join("; ");
+
+    let held = with_data.iter().map(|member| held_by(world, member)).collect::<Vec<_>>().join("; ");
     let next = "recover from one member's data with `kubectl etcd promote MEMBER`, or create an EtcdRestore";
-    let members = counted().count();
     if world.has_lost_quorum() {
         let text = format!(
             "{} of {members} members have lost their data, so the quorum cannot return. Remaining: {held}. Next: {next}",
-            members - good.len()
+            lost.len()
         );
-        return finding(false, "QuorumLost", text);
+        return unavailable("QuorumLost", text);
     }
-    if !paused && may_serve_soon(world, &good, members) {
+    if !paused && may_serve_soon(world, &with_data, members) {
         let reason = if world.noted.is_starting { "Starting" } else { "NoQuorum" };
-        let text = "There is no quorum yet, but enough members are starting. Next: wait";
-        return finding(false, reason, text.to_owned());
+        return unavailable(reason, "There is no quorum yet, but enough members are starting. Next: wait");
     }
+
     let text = format!(
         "There is no quorum. Members: {held}. Next: fix the problems in the Degraded condition, or bring the nodes \
          back. If the nodes are permanently lost, {next}"
     );
-    finding(false, "NoQuorum", text)
+    unavailable("NoQuorum", text)
+}
+
+fn data_loss_text(world: &World) -> &'static str {
+    let has_pvc = |member: &Member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. });
+
+    if !world.is_born() {
+        "The first member lost its volume before it started serving. Next: delete the EtcdCluster and create it again"
+    } else if world.current().any(has_pvc) {
+        "No member can start on its volume. Next: keep the PVCs, and read the Degraded condition. Restore a backup with \
+         an EtcdRestore, or fence a member and salvage its files"
+    } else if world.left().any(Member::has_data) {
+        "The volumes of all current members are lost. Next: promote a LeftBehind member, or restore a backup with an \
+         EtcdRestore"
+    } else {
+        "All volumes are lost. Next: restore the data from a backup with an EtcdRestore"
+    }
 }
 
 /// Returns whether the starting and running members could form a quorum, and at least one is still starting.
@@ -272,20 +295,20 @@ pub fn is_expected_pause(available: &Finding) -> bool {
 
 /// Returns the value of the STATUS column.
 pub fn summary(conditions: &[Finding]) -> String {
-    chosen(conditions).reason.to_owned()
+    most_important(conditions).reason.to_owned()
 }
 
-/// Returns the most important condition.
-fn chosen(conditions: &[Finding]) -> &Finding {
+fn most_important(conditions: &[Finding]) -> &Finding {
     let of = |kind: &str| conditions.iter().find(|finding| finding.kind == kind);
-    let (available, progressing, degraded) = (of("Available"), of("Progressing"), of("Degraded"));
-    let chosen = match (available, progressing, degraded) {
-        (_, Some(progressing), _) if progressing.reason == "Hibernated" => Some(progressing),
-        (Some(available), _, _) if !available.holds && !is_expected_pause(available) => Some(available),
-        (_, _, Some(degraded)) if degraded.holds => Some(degraded),
-        (Some(available), _, _) if !available.holds && available.reason != "Starting" => Some(available),
-        (_, Some(progressing), _) if progressing.holds => Some(progressing),
-        (available, _, _) => available,
-    };
-    chosen.unwrap_or(&conditions[0])
+    let outage = of("Available").filter(|available| !available.holds);
+
+    let by_priority = [
+        of("Progressing").filter(|progressing| progressing.reason == "Hibernated"),
+        outage.filter(|outage| !is_expected_pause(outage)),
+        of("Degraded").filter(|degraded| degraded.holds),
+        outage.filter(|outage| matches!(outage.reason, "Restoring" | "Recovering")),
+        of("Progressing").filter(|progressing| progressing.holds),
+        of("Available"),
+    ];
+    by_priority.into_iter().flatten().next().unwrap_or(&conditions[0])
 }

@@ -5,7 +5,18 @@
 //! - If two moved members bring no quorum all the same, only the last keeps the spec. The other keeps only its image.
 //! - A member that fails moves first. The others wait for a rolling restart, which needs all voters.
 //! - Only the annotation `allow-stop` overrides this.
+//!
+//! A member passes through these stages in a change:
+//!
+//! | Stage | Its pod has | [`is_outdated`] | [`is_moved`] |
+//! |---|---|---|---|
+//! | Waiting for its turn | Its own settings, with which it last served | Yes | No |
+//! | The move is recorded | The same, until the pod is gone | Yes | Yes |
+//! | On trial | The spec, with which it has not served: its settings are *unproven* | No | Yes |
+//! | On trial, and the spec was edited again | The earlier spec, unproven | Yes | Yes |
+//! | Done | The spec, which has become its own settings | No | While another member is outdated |
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use doctor::state::Action;
@@ -31,20 +42,23 @@ pub(super) fn is_up(world: &World, member: &Member) -> bool {
     if !world.is_without_quorum() {
         return world.serves(member) && member.answer.is_some();
     }
-    let Some((answer, pod)) = member.answer.as_ref().zip(member.pod.as_ref()) else { return false };
-    let others = other_voters(world, member).count();
-    let running = other_voters(world, member).filter(|other| other.answer.is_some()).count();
+    let (Some(answer), Some(pod)) = (&member.answer, &member.pod) else { return false };
 
-    if quorum::is_reached(running + 1, others + 1) {
-        // Enough members run, so they lack more than a quorum.
-        false
-    } else if running > 0 {
-        answer.has_peer
-    } else {
-        // There is no peer to answer. But a pod that has had peers, and has not served with them, has failed.
-        !are_unproven(world, member)
-            || other_voters(world, member).all(|other| other.absence >= Some(pod.age))
+    let voters = other_voters(world, member).count() + 1;
+    let running_peers = other_voters(world, member).filter(|other| other.answer.is_some()).count();
+    if quorum::is_reached(running_peers + 1, voters) {
+        // Enough voters run, and still there is no quorum. This member's settings may be the cause.
+        return false;
     }
+    if running_peers > 0 {
+        return answer.has_peer;
+    }
+
+    // No peer runs, so running is enough. The exception is a pod that has had a serving peer, and did not serve then.
+    let has_served_beside_pod = |other: &Member| other.absence.is_none_or(|absence| absence < pod.age);
+    let has_failed_trial =
+        are_unproven(world, member) && other_voters(world, member).any(has_served_beside_pod);
+    !has_failed_trial
 }
 
 fn other_voters<'a>(world: &'a World, member: &'a Member) -> impl Iterator<Item = &'a Member> {
@@ -53,21 +67,26 @@ fn other_voters<'a>(world: &'a World, member: &'a Member) -> impl Iterator<Item 
 
 /// Returns whether a member has been moved in a change that is not complete.
 fn is_moved(world: &World, member: &Member) -> bool {
-    match &member.pod {
-        _ if are_unproven(world, member) => true,
-        Some(_) if !is_outdated(world, member) => world.current().any(|other| is_outdated(world, other)),
-        _ => is_move_pending(world, member),
+    if are_unproven(world, member) {
+        return true;
     }
+
+    let is_done = member.pod.is_some() && !is_outdated(world, member);
+    if is_done {
+        return world.current().any(|other| is_outdated(world, other));
+    }
+    is_move_pending(world, member)
 }
 
-/// Returns whether a member is still to be moved to the spec.
+/// Returns whether a member is still to be moved to the spec. One whose pod with the spec was rejected has had its move.
 fn is_outdated(world: &World, member: &Member) -> bool {
-    let is_other = |pod: &Pod| world.wanted.template.as_ref().is_some_and(|wanted| *wanted != pod.template);
-    member.pod.as_ref().is_some_and(|pod| is_other(pod) && !pod.run.is_job())
-        && rejection(world, member).is_none()
+    let (Some(pod), Some(template)) = (&member.pod, &world.wanted.template) else { return false };
+
+    pod.template != *template && !pod.run.is_job() && rejection(world, member).is_none()
 }
 
-/// Returns whether a member's pod is outdated only in what is always current, such as the trusted CAs.
+/// Returns whether a member's pod has the settings of the spec. If such a pod is outdated, it lacks only what belongs to
+/// no member, such as the trusted CAs, so its move tries nothing new.
 fn has_spec(world: &World, member: &Member) -> bool {
     member.pod.as_ref().is_some_and(|pod| pod.settings.as_ref() == Some(&world.wanted.settings))
 }
@@ -82,19 +101,24 @@ fn awaited<'a>(world: &'a World, member: &'a Member) -> Option<&'a Member> {
         return None;
     }
 
-    // A restarted member may be unable to answer peers that still trust an earlier CA.
-    let suffices =
-        |other: &Member| is_up(world, other) || (has_spec(world, member) && other.answer.is_some());
-    let mut down = other_voters(world, member).filter(|other| is_moved(world, other) && !suffices(other));
+    // If `member` only lacks new CAs, that may be why it is not connected to the moved voter, which then need only run.
+    let only_lacks_cas = has_spec(world, member);
+    let is_down = |other: &Member| !(is_up(world, other) || (only_lacks_cas && other.answer.is_some()));
+    let mut moved_and_down =
+        other_voters(world, member).filter(|other| is_moved(world, other) && is_down(other));
 
     if !are_unproven(world, member) {
-        down.next()
-    } else if is_as_before(world, member) && member.release.as_ref() == Some(&world.wanted.settings.release) {
-        // It has only the spec's image, as after `take_back`, and must not get the rest while that fails elsewhere.
-        down.find(|other| !is_outdated(world, other))
-    } else {
-        None
+        return moved_and_down.next();
     }
+
+    // After `take_back`, it has only the spec's image. It must not get the rest while that fails on another voter.
+    let has_new_image = member.release.as_ref() == Some(&world.wanted.settings.release);
+    if has_new_image && is_as_before(world, member) {
+        return moved_and_down.find(|other| !is_outdated(world, other));
+    }
+
+    // It is on trial already, so a corrected spec puts no further member at risk.
+    None
 }
 
 /// Returns the next step in replacing a member's pod with one that has the spec. `stop` ends the current pod.
@@ -102,11 +126,11 @@ pub(super) fn move_member(world: &World, member: &Member, stop: Step, doing: Doi
     if is_move_pending(world, member) {
         return Some(Decision::Do(stop, doing));
     }
-    // The status holds one move, and that one needs it until its pod is created.
-    if world
-        .current()
-        .any(|other| is_move_pending(world, other) && other.is_stopping() && !other.is_on_lost_node())
-    {
+
+    // The status holds one move, and a stopping member needs it until its next pod is created.
+    let holds_move =
+        |other: &Member| is_move_pending(world, other) && other.is_stopping() && !other.is_on_lost_node();
+    if world.current().any(holds_move) {
         return None;
     }
 
@@ -136,20 +160,43 @@ pub(super) fn repair(world: &World, constraints: &Constraints) -> Option<Decisio
             && !constraints.origins.contains_key(&member.name)
             && !admission::holds_restart(world, constraints, member)
     });
-    // A member without a node comes last, because it is the least likely to start, and would then hold the others.
-    let member = due.min_by_key(|member| {
-        let lacks_node = member.has_useless_pod() || member.is_on_lost_node();
-        (!is_move_pending(world, member), !are_unproven(world, member), !member.voted, lacks_node)
-    })?;
+    let member = due.min_by_key(|member| Reverse(Precedence::of(world, member)))?;
 
     let stop = pods::delete(member, member.pod.as_ref()?);
     move_member(world, member, stop, doing(Why::Starting, format!("restarting {}", member.name)))
+}
+
+/// Decides which failing member moves first. An earlier field outweighs all later ones.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence {
+    /// A recorded move is finished before another begins.
+    is_move_pending: bool,
+    /// A further move of a member that is on trial, or was moved last, puts no second member at risk.
+    is_on_trial: bool,
+    is_last_moved: bool,
+    /// The quorum needs voters.
+    is_voter: bool,
+    /// A member without a node is the least likely to start, and would then hold the others.
+    has_node: bool,
+}
+
+impl Precedence {
+    fn of(world: &World, member: &Member) -> Self {
+        Self {
+            is_move_pending: is_move_pending(world, member),
+            is_on_trial: are_unproven(world, member),
+            is_last_moved: is_last_moved(world, member),
+            is_voter: member.voted,
+            has_node: !member.has_useless_pod() && !member.is_on_lost_node(),
+        }
+    }
 }
 
 /// Deletes the pod of one of two moved voters that bring no quorum, so that it returns with its own settings. While no
 /// peer runs, only the second move can show that the spec breaks the links between members.
 pub(super) fn take_back(world: &World) -> Option<Decision> {
     let voters = || world.current().filter(|member| member.voted && !member.is_stopping());
+    // Only a member that has itself served with other settings has any to return to.
     let moved = Vec::from_iter(voters().filter(|member| member.tries_settings()));
     let own_settings_work = voters().any(|member| member.answer.is_some() && !are_unproven(world, member));
     if moved.len() < 2 || !own_settings_work || !world.is_without_quorum() {
@@ -173,13 +220,21 @@ fn needs_repair(world: &World, member: &Member) -> bool {
     if !is_outdated(world, member) || !pods::needs_pod(world, member) {
         return false;
     }
+
     if member.is_stopping() {
-        return member.is_on_lost_node() && !is_move_pending(world, member);
-    }
-    if member.runs() {
+        // Its pod may never end, so only the record of the move is still to be written.
+        member.is_on_lost_node() && !is_move_pending(world, member)
+    } else if member.runs() {
+        // If the member is on trial, its new settings may be why it expects not to start again.
         let may_stop = member.tries_settings() || safety::start_obstacle(world, member).is_none();
-        return may_stop && runs_in_vain(world, member);
+        may_stop && runs_in_vain(world, member)
+    } else {
+        will_not_start(world, member)
     }
+}
+
+/// Returns whether the kubelet's further attempts to start a member are not worth waiting for.
+fn will_not_start(world: &World, member: &Member) -> bool {
     if are_unproven(world, member) || safety::is_allowed(world, &member.name) {
         return true;
     }
@@ -187,11 +242,20 @@ fn needs_repair(world: &World, member: &Member) -> bool {
     if member.is_lost() && !world.has_lost_quorum() {
         return false;
     }
+    // It is still starting.
+    if member.pod_failure().is_none() {
+        return false;
+    }
+    if member.down_for >= FAILURE_LIMIT {
+        return true;
+    }
 
-    // If another voter is down too, the quorum may depend on the kubelet's next attempt.
-    let is_dispensable =
-        world.roster.is_some() || other_voters(world, member).all(|other| other.answer.is_some());
-    member.pod_failure().is_some() && (member.down_for >= FAILURE_LIMIT || (member.voted && is_dispensable))
+    // It has only just failed with settings that work. A voter moves at once if the quorum does not depend on the
+    // kubelet's next attempt. A new member can wait, because nothing depends on it.
+    let others = other_voters(world, member).count();
+    let all_others_run = other_voters(world, member).all(|other| other.answer.is_some());
+    let others_suffice = world.roster.is_some() || (all_others_run && quorum::is_reached(others, others + 1));
+    member.voted && others_suffice
 }
 
 /// Returns whether a running member does not serve, and may be stopped.
@@ -199,25 +263,28 @@ fn runs_in_vain(world: &World, member: &Member) -> bool {
     let keeps_failing = member.down_for >= FAILURE_LIMIT;
     let has_bad_settings = keeps_failing && are_unproven(world, member);
 
-    match world.roster.as_ref().zip(world.peer(member)) {
-        Some((_, peer)) if peer.serves => false,
-        // A learner may only be downloading its data.
-        Some((_, peer)) if peer.learner => has_bad_settings,
-        Some((roster, peer)) => {
-            (has_bad_settings || roster.can_spare(peer.id))
-                && safety::stop_obstacle(world, peer, Action::Stop).is_none()
-        }
-        // A member with its own settings may only lack a quorum, so it gets no others.
-        None if world.is_without_quorum() => {
-            has_bad_settings
-                || (keeps_failing && has_spec(world, member))
-                || safety::is_allowed(world, &member.name)
-        }
-        // The operator cannot reach the members. Only a single member is known to be part of no other's quorum.
-        None => {
-            has_bad_settings && world.wanted.size == 1 && world.current().count() == 1 && !world.wanted.adopt
-        }
+    // A member with its own settings may only lack a quorum, so it gets no others.
+    if world.is_without_quorum() {
+        let only_lacks_cas = keeps_failing && has_spec(world, member);
+        return has_bad_settings || only_lacks_cas || safety::is_allowed(world, &member.name);
     }
+
+    // Without its entry in a member list, only a sole member is known to be part of no other's quorum.
+    let (Some(roster), Some(peer)) = (&world.roster, world.peer(member)) else {
+        let is_sole_member = world.wanted.size == 1 && world.current().count() == 1 && !world.wanted.adopt;
+        return has_bad_settings && is_sole_member;
+    };
+
+    if peer.serves {
+        return false;
+    }
+    // A learner may only be downloading its data.
+    if peer.learner {
+        return has_bad_settings;
+    }
+
+    let is_worth_stopping = has_bad_settings || roster.can_spare(peer.id);
+    is_worth_stopping && safety::stop_obstacle(world, peer, Action::Stop).is_none()
 }
 
 /// Returns whether a rolling restart must replace a member's pod. Besides outdated pods, those are the pods of a first
@@ -230,7 +297,7 @@ pub(super) fn needs_restart(world: &World, member: &Member) -> bool {
     (is_outdated(world, member) || (starts_once && voters > 2)) && !member.is_lost()
 }
 
-/// Returns the members of a rolling restart in their order, with the leader last.
+/// Returns the members of a rolling restart in their order: the last moved one first, and the leader last.
 fn remaining<'a>(world: &'a World, roster: &Roster) -> Vec<(&'a Member, &'a Pod, &'a Peer)> {
     let members = world.current().filter(|member| needs_restart(world, member));
     let mut members: Vec<_> =
@@ -241,7 +308,7 @@ fn remaining<'a>(world: &'a World, roster: &Roster) -> Vec<(&'a Member, &'a Pod,
 }
 
 /// Returns the number of members that are outdated or not serving, or `None` without a quorum.
-pub(super) fn left(world: &World) -> Option<usize> {
+pub(super) fn unfinished_count(world: &World) -> Option<usize> {
     let roster = world.roster.as_ref()?;
     Some(remaining(world, roster).len() + roster.peers.iter().filter(|peer| !peer.serves).count())
 }
@@ -251,7 +318,7 @@ fn is_failing_learner(world: &World, peer: &Peer) -> bool {
 }
 
 /// Continues a change of the voters while `decision` waits for a new member that keeps failing.
-pub(super) fn beside_learner(world: &World, constraints: &Constraints, decision: Decision) -> Decision {
+pub(super) fn pass_failing_learner(world: &World, constraints: &Constraints, decision: Decision) -> Decision {
     let mut peers = world.roster.iter().flat_map(|roster| &roster.peers);
     if !matches!(decision, Decision::Hold(_)) || !peers.any(|peer| is_failing_learner(world, peer)) {
         return decision;
@@ -261,7 +328,10 @@ pub(super) fn beside_learner(world: &World, constraints: &Constraints, decision:
         None | Some(Decision::Background(_)) => roll(world, constraints),
         change => change,
     };
-    change.filter(|change| matches!(change, Decision::Do(..))).unwrap_or(decision)
+    match change {
+        Some(step @ Decision::Do(..)) => step,
+        _ => decision,
+    }
 }
 
 /// Performs a rolling restart: replaces one pod at a time, only while all members are serving, and only if the others

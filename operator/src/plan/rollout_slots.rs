@@ -51,7 +51,7 @@ impl RolloutSlots {
     ) -> Next {
         let mut next = decide(world, constraints);
         let is_rolling_restart = next.is_rolling_restart();
-        let has_slot = self.has(uid, rollout::left(world), is_rolling_restart, now);
+        let has_slot = self.update_slot(uid, rollout::unfinished_count(world), is_rolling_restart, now);
         if is_rolling_restart && !has_slot {
             world.wanted.may_roll = false;
             return decide(world, constraints);
@@ -73,15 +73,26 @@ impl RolloutSlots {
         self.0.remove(uid);
     }
 
-    fn has(&mut self, uid: &str, left: Option<usize>, is_rolling_restart: bool, now: Instant) -> bool {
+    /// Takes, renews or frees a cluster's slot. Returns whether the cluster then has one.
+    fn update_slot(
+        &mut self,
+        uid: &str,
+        left: Option<usize>,
+        is_rolling_restart: bool,
+        now: Instant,
+    ) -> bool {
         if left == Some(0) {
             self.forget(uid);
             return false;
         }
-        let comes_on = |slot: &&Slot| now.duration_since(slot.since) < STUCK_TIMEOUT;
-        let is_free = self.0.values().filter(comes_on).count() < MAX_CONCURRENT_ROLLOUTS;
-        let comes_further = is_rolling_restart && self.0.get(uid).map_or(is_free, |slot| slot.left != left);
-        if comes_further {
+
+        let active = self.0.values().filter(|slot| now.duration_since(slot.since) < STUCK_TIMEOUT).count();
+        let starts_timer = match self.0.get(uid) {
+            // The cluster has made progress.
+            Some(slot) => slot.left != left,
+            None => active < MAX_CONCURRENT_ROLLOUTS,
+        };
+        if is_rolling_restart && starts_timer {
             self.0.insert(uid.to_owned(), Slot { left, since: now });
         }
         self.0.contains_key(uid)

@@ -17,7 +17,6 @@ pub(super) fn stop_obstacle(world: &World, peer: &Peer, action: Action) -> Optio
     if tolerates_failure(world) {
         return verdict(&world.state, peer.id, action);
     }
-
     if quorum::tolerated_failures(world.wanted.size) > 0 {
         return Some(format!(
             "the cluster has not reached its size, and has no quorum without {}",
@@ -25,19 +24,28 @@ pub(super) fn stop_obstacle(world: &World, peer: &Peer, action: Action) -> Optio
         ));
     }
 
-    // A cluster of size 1 or 2 is unavailable during any stop, so it only matters that all can start again.
-    let member = world.member_of(peer).filter(|_| action == Action::Restart)?;
-    match world.state_of(member).and_then(|state| state.health()) {
-        Some(_) => world.current().find_map(|member| start_obstacle(world, member)),
-        None => Some(format!("{} has not reported the health of its data", member.name)),
+    // A cluster of size 1 or 2 is unavailable during any stop, and its owner has accepted that. Only a restart, which
+    // the operator itself chooses for a serving member, needs the proof that all members can start again.
+    if action != Action::Restart {
+        return None;
     }
+    // The operator has no pod to restart for this entry.
+    let member = world.member_of(peer)?;
+
+    if world.state_of(member).and_then(|state| state.health()).is_none() {
+        return Some(format!("{} has not reported the health of its data", member.name));
+    }
+    world.current().find_map(|member| start_obstacle(world, member))
 }
 
-/// Checks that a running member knows no reason why it would not start again.
+/// Checks that a running member knows no reason why it would not start again. One without a report passes.
 pub(super) fn start_obstacle(world: &World, member: &Member) -> Option<String> {
     let reason = &world.state_of(member)?.health()?.restart_obstacle;
-    let holds = !reason.is_empty() && !is_allowed(world, &member.name);
-    holds.then(|| format!("{} might not start again, because {reason}", member.name))
+    if reason.is_empty() || is_allowed(world, &member.name) {
+        return None;
+    }
+
+    Some(format!("{} might not start again, because {reason}", member.name))
 }
 
 /// Checks that a learner reports no fault, if the quorum would depend on it as a voter. etcd checks only that its Raft
@@ -48,6 +56,7 @@ pub(super) fn promotion_obstacle(world: &World, roster: &Roster, learner: &Peer)
         return None;
     }
 
+    // A learner without a report passes here. It is still promoted only if it serves.
     let member = world.member_of(learner)?;
     let summary = world.state_of(member)?.summary();
     match summary.state {
@@ -58,42 +67,48 @@ pub(super) fn promotion_obstacle(world: &World, roster: &Roster, learner: &Peer)
 
 /// Checks that a member can be removed from the member list, after which the operator deletes its PVC.
 pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
-    let has_volume = |member: &&Member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. });
-    let with_volume = world.member_of(peer).filter(has_volume);
+    let member = world.member_of(peer);
+    let deletes_pvc =
+        member.is_some_and(|member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. }));
 
-    if with_volume.is_some_and(|member| world.is_fenced(member)) {
+    if deletes_pvc && member.is_some_and(|member| world.is_fenced(member)) {
         return Some(format!("{} is fenced", peer.name));
     }
     if peer.learner {
         return None;
     }
-    // A member that exits at once cannot report this.
-    if with_volume
-        .and_then(Member::pod_failure)
-        .is_some_and(|failure| failure.kind == PodFailureKind::Refused)
-    {
+
+    // A refused member exits at once, so the verdict below has no report from it.
+    let failure = member.and_then(Member::pod_failure);
+    if deletes_pvc && failure.is_some_and(|failure| failure.kind == PodFailureKind::Refused) {
         return Some(format!("the data of {} differs from that of its peers", peer.name));
     }
     if !world.roster.as_ref().is_some_and(|roster| roster.can_do_without(peer.id)) {
         return Some("the other members would have no quorum".to_owned());
     }
 
-    // A member that is not ready may still vote.
-    let runs = peer.serves || world.member_of(peer).is_some_and(|member| member.answer.is_some());
-    let action = match with_volume {
-        // No annotation stands in for the proof that the data is not needed.
-        Some(_) => Action::Replace,
-        None if runs && !is_allowed(world, &peer.name) => Action::Stop,
-        None => return None,
-    };
+    // No annotation stands in for the proof that the data is not needed.
+    if deletes_pvc {
+        return verdict_after_removal(world, peer, Action::Replace);
+    }
 
-    // The member stops only after its removal, when the quorum no longer counts it.
+    // A member that is not ready may still vote.
+    let runs = peer.serves || member.is_some_and(|member| member.answer.is_some());
+    if runs && !is_allowed(world, &peer.name) {
+        return verdict_after_removal(world, peer, Action::Stop);
+    }
+
+    // The removal deletes no data, and stops no member without the user's consent.
+    None
+}
+
+/// A removed member stops only after its removal, when the quorum counts it no more than a learner.
+fn verdict_after_removal(world: &World, peer: &Peer, action: Action) -> Option<String> {
     let mut after = world.state.clone();
-    after
-        .members
-        .iter_mut()
-        .filter(|member| member.id == peer.id)
-        .for_each(|member| member.is_learner = true);
+    for member in &mut after.members {
+        member.is_learner |= member.id == peer.id;
+    }
+
     verdict(&after, peer.id, action)
 }
 
@@ -157,32 +172,43 @@ fn has_all_volumes(world: &World) -> bool {
 
 /// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is
 /// ready as soon as it reaches the leader.
+///
+/// An obstacle closes the budget. Otherwise the *ordinary* budget applies, which keeps a quorum of the desired size ready.
 pub fn drain_obstacle(world: &World) -> Option<String> {
     if let Some(reason) = last_copy::any_obstacle(world) {
         return Some(reason);
     }
 
+    // Without a member list, there are no verdicts.
     let roster = world.roster.as_ref()?;
+    let voters = roster.voters().count();
     let serving = || roster.voters().filter(|peer| peer.serves);
 
+    // Any eviction interrupts this cluster, so it only matters that its members can start again.
     if !tolerates_failure(world) {
         return world.current().find_map(|member| start_obstacle(world, member));
     }
-    // The ordinary budget then also protects the voters that are not ready.
-    if !quorum::is_reached(serving().count(), roster.voters().count()) {
+    // With fewer ready pods than a quorum, the ordinary budget allows no eviction, not even of the unready ones.
+    if !quorum::is_reached(serving().count(), voters) {
         return None;
     }
+    if let Some(reason) = serving().find_map(|peer| stop_obstacle(world, peer, Action::Stop)) {
+        return Some(reason);
+    }
 
-    // The ordinary budget is sized for the complete cluster, and would refuse the operator's own evictions too.
-    let own = roster.voters().filter(|peer| !peer.foreign).count();
-    let is_incomplete = own <= quorum::size(roster.voters().count().max(world.wanted.size));
-    let obstacle = serving().find_map(|peer| stop_obstacle(world, peer, Action::Stop));
-    obstacle.or_else(|| is_incomplete.then(|| "the cluster has not reached its size".to_owned()))
+    // The ordinary budget would refuse the operator's own evictions too. The operator gets past only a closed one.
+    let kept_by_budget = quorum::size(voters.max(world.wanted.size));
+    let own_voters = roster.voters().filter(|peer| !peer.foreign).count();
+    if own_voters <= kept_by_budget {
+        return Some("the cluster has not reached its size".to_owned());
+    }
+    None
 }
 
 /// Returns the next step towards stopping a member whose stop is safe.
 pub(super) fn stop_step(world: &World, roster: &Roster, peer: &Peer, pod: &Pod) -> Step {
-    let (name, uid) = (peer.name.clone(), pod.uid.clone());
+    let name = peer.name.clone();
+    let uid = pod.uid.clone();
     let evicts = peer.serves && tolerates_failure(world) && !is_allowed(world, &name);
     let stop = if evicts { Step::EvictPod { name, uid } } else { Step::DeletePod { name, uid } };
 
@@ -191,13 +217,18 @@ pub(super) fn stop_step(world: &World, roster: &Roster, peer: &Peer, pod: &Pod) 
 
 /// If `peer` is the leader, returns the step that makes another voter the leader, preferably a reliable one.
 pub(super) fn transfer_leadership(world: &World, roster: &Roster, peer: &Peer) -> Option<Step> {
+    if roster.leader != peer.id {
+        return None;
+    }
+
     let is_reliable = |id| world.state.member(id).is_some_and(|member| world.state.can_rely_on(member));
     let reliable = roster.voters().find(|other| other.id != peer.id && other.serves && is_reliable(other.id));
     let to = reliable.or(roster.transferee(peer.id))?;
 
-    (roster.leader == peer.id).then(|| Step::MoveLeader { to: to.id, name: to.name.clone() })
+    Some(Step::MoveLeader { to: to.id, name: to.name.clone() })
 }
 
+/// Returns whether the user has put the annotation `allow-stop` on the pod.
 pub(super) fn is_allowed(world: &World, pod: &String) -> bool {
     world.wanted.allowed_stops.contains(pod)
 }

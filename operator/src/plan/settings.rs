@@ -1,4 +1,6 @@
 //! Settings belong to a member: its next pod gets those with which it last served, unless it is being moved to the spec.
+//!
+//! A member is *moved* by replacing its pod with one that has the spec. `rollout` decides when.
 
 use std::sync::Arc;
 
@@ -17,13 +19,14 @@ pub struct Rejection {
 
 /// Returns the settings with which a member last served. An added member has those with which another one has served.
 /// A restored or promoted member has none.
-fn own<'a>(world: &'a World, member: &'a Member) -> Option<&'a Arc<Settings>> {
-    match &member.served_settings {
-        _ if member.alone => None,
-        None if member.start == Start::Restore && !member.voted => None,
-        None => world.noted.settings.as_ref(),
-        Some(settings) => Some(settings),
+fn own_settings<'a>(world: &'a World, member: &'a Member) -> Option<&'a Arc<Settings>> {
+    let is_newly_restored =
+        member.start == Start::Restore && !member.voted && member.served_settings.is_none();
+    if member.alone || is_newly_restored {
+        return None;
     }
+
+    member.served_settings.as_ref().or(world.noted.settings.as_ref())
 }
 
 /// Returns whether the member's next pod gets the spec, because it has been moved.
@@ -39,29 +42,35 @@ pub(super) fn rejection<'a>(world: &World, member: &'a Member) -> Option<&'a Rej
 
 /// Returns whether the member's next pod gets the member's own settings.
 pub(super) fn keeps_own(world: &World, member: &Member) -> bool {
-    own(world, member).is_some() && !is_move_pending(world, member)
+    own_settings(world, member).is_some() && !is_move_pending(world, member)
 }
 
 /// Returns whether the member's pod has settings with which the member has not served.
 pub(super) fn are_unproven(world: &World, member: &Member) -> bool {
     let in_pod = member.pod.as_ref().and_then(|pod| pod.settings.as_ref());
-    in_pod.is_some() && in_pod != own(world, member)
+    in_pod.is_some() && in_pod != own_settings(world, member)
 }
 
-/// Returns whether the member's pod already has the member's own settings, with the last image on its volume.
+/// Returns whether the member's pod already has the [`fallback`] settings.
 pub(super) fn is_as_before(world: &World, member: &Member) -> bool {
-    member.pod.as_ref().is_some_and(|pod| pod.settings == Some(for_pod(world, member, true)))
+    member.pod.as_ref().is_some_and(|pod| pod.settings == Some(fallback(world, member)))
 }
 
-/// Returns the settings of a member's next pod. `as_before` is that of the step.
+/// Returns the settings of a member's next pod: its own if `as_before` is set, and otherwise the spec.
 pub fn for_pod(world: &World, member: &Member, as_before: bool) -> Arc<Settings> {
-    match (own(world, member), &member.release) {
+    if as_before { fallback(world, member) } else { world.wanted.settings.clone() }
+}
+
+/// Returns the member's own settings with the last image on its volume, or the spec if it has none.
+pub(super) fn fallback(world: &World, member: &Member) -> Arc<Settings> {
+    let Some(own) = own_settings(world, member) else { return world.wanted.settings.clone() };
+
+    match &member.release {
         // An earlier release than the last one on the volume might not open the data.
-        (Some(own), Some(release)) if as_before && own.release != *release => {
+        Some(release) if own.release != *release => {
             Arc::new(Settings { release: release.clone(), ..Settings::clone(own) })
         }
-        (Some(own), _) if as_before => own.clone(),
-        _ => world.wanted.settings.clone(),
+        _ => own.clone(),
     }
 }
 

@@ -14,6 +14,9 @@ use crate::api::{Move, Release, Settings, Start, names};
 /// etcd's default for `--quota-backend-bytes`.
 pub const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
+/// The UID of a placeholder for a pod or a PVC, which exists only in the [`World`]. See `constraints`.
+pub(super) const NO_OBJECT: &str = "";
+
 /// A counter that increases whenever the cluster restarts from other data, after a restore or a promotion. Only members
 /// of the current epoch run.
 pub type Epoch = i32;
@@ -121,6 +124,16 @@ pub struct Noted {
     pub last_move: Option<Move>,
 }
 
+/// An EtcdMember, with its PVC and its pod. Its flags record how far it has come:
+///
+/// | Origin | Flags, in order |
+/// |---|---|
+/// | It bootstraps the cluster | `begun`, `voted` |
+/// | It joins as a learner | `begun`, `joined`, `voted` |
+/// | It is restored from an archive | `filling` until the download is complete, `begun`, `voted` |
+/// | It was a voter, and is promoted | `raising` until its revision is raised, and `alone` until it serves |
+///
+/// `leaving` can follow at any stage, and is never taken back.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub name: String,
@@ -136,7 +149,9 @@ pub struct Member {
     pub id: Option<u64>,
     /// The ID of the restore that created or promoted the member.
     pub restore: Option<String>,
+    /// Whether an archive is still being restored onto the member's volume.
     pub filling: bool,
+    /// Whether the member was promoted, and has not served as a single-member cluster yet.
     pub alone: bool,
     /// Whether the member was promoted, and its revision is still to be raised.
     pub raising: bool,
@@ -350,9 +365,13 @@ impl World {
     /// has served: a re-created cluster must not return to the data before it.
     pub fn newest_epoch(&self) -> Epoch {
         let counts = |member: &&Member| {
-            let is_decided = member.start == Start::Recover;
-            (member.voted && self.epoch() == 0)
-                || (!member.filling && !member.leaving && (is_decided || !member.is_lost()))
+            if self.epoch() == 0 && member.voted {
+                return true;
+            }
+            if member.filling || member.leaving {
+                return false;
+            }
+            member.start == Start::Recover || !member.is_lost()
         };
         self.members.iter().filter(counts).map(|member| member.epoch).max().unwrap_or(0)
     }
@@ -382,10 +401,14 @@ impl World {
 
     /// Returns the member's entry in the member list.
     pub fn peer(&self, member: &Member) -> Option<&Peer> {
-        let is_its = |peer: &&Peer| {
+        if member.epoch != self.epoch() {
+            return None;
+        }
+
+        let is_its_entry = |peer: &&Peer| {
             !peer.foreign && peer.name == member.name && member.id.is_none_or(|id| id == peer.id)
         };
-        self.roster.as_ref()?.peers.iter().filter(|_| member.epoch == self.epoch()).find(is_its)
+        self.roster.as_ref()?.peers.iter().find(is_its_entry)
     }
 
     /// Returns the member that an entry of the member list belongs to.
@@ -466,13 +489,13 @@ impl World {
     /// Returns whether so many voters have lost their data that the rest can never form a quorum.
     pub fn has_lost_quorum(&self) -> bool {
         let voters = self.current().filter(|member| member.voted && !member.may_be_removed());
-        let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|member| !member.may_vote());
-        if lost.is_empty() && left.is_empty() {
+        let (lost, remaining): (Vec<_>, Vec<_>) = voters.partition(|member| !member.may_vote());
+        if lost.is_empty() && remaining.is_empty() {
             // No member is recorded as a voter yet. This is the case after a restore, until the restored member has
             // been seen serving. The quorum is then lost only if all members have lost their data.
             return self.current().all(Member::is_lost);
         }
-        !types::quorum::is_reached(left.len(), left.len() + lost.len())
+        !types::quorum::is_reached(remaining.len(), remaining.len() + lost.len())
     }
 
     /// Returns the member from which the cluster is restarting after a restore or a promotion. Returns `None` once that
@@ -504,7 +527,7 @@ impl World {
 impl Member {
     /// Returns the pod, unless it is the placeholder for one that could not be created.
     pub(crate) fn created_pod(&self) -> Option<&Pod> {
-        self.pod.as_ref().filter(|pod| !pod.uid.is_empty())
+        self.pod.as_ref().filter(|pod| pod.uid != NO_OBJECT)
     }
 
     fn known_id(&self) -> Option<u64> {
@@ -597,12 +620,18 @@ impl Member {
 
     /// Returns the kind of pod that the member needs.
     pub fn run(&self) -> Run {
-        match (self.filling, self.alone, self.start) {
-            (true, ..) => Run::Restore,
-            _ if self.raising => Run::Raise,
-            (_, true, _) => Run::Alone,
-            (.., Start::New | Start::Join) if !self.voted && !self.joined => Run::First,
-            _ => Run::Member,
+        let may_be_empty = matches!(self.start, Start::New | Start::Join) && !self.voted && !self.joined;
+
+        if self.filling {
+            Run::Restore
+        } else if self.raising {
+            Run::Raise
+        } else if self.alone {
+            Run::Alone
+        } else if may_be_empty {
+            Run::First
+        } else {
+            Run::Member
         }
     }
 }
@@ -627,8 +656,8 @@ impl Roster {
 
     /// Returns whether the other voters keep a quorum after the member `id` is removed from the member list.
     pub fn can_do_without(&self, id: u64) -> bool {
-        let left = self.voters().filter(|peer| peer.id != id).count();
-        types::quorum::is_reached(self.serving_without(id), left)
+        let remaining = self.voters().filter(|peer| peer.id != id).count();
+        types::quorum::is_reached(self.serving_without(id), remaining)
     }
 
     /// Returns whether there is still a quorum after this learner becomes a voter.
