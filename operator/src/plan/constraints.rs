@@ -37,6 +37,8 @@ pub struct Failures {
     /// The member and the settings of each failed [`Step::CreatePod`].
     pod_attempts: BTreeSet<(String, Attempt)>,
     volumes: BTreeMap<String, Problem>,
+    /// The failure of any other step. After it, the planner only creates missing pods.
+    pub(super) other: Option<Problem>,
 }
 
 /// The settings with which the operator tries to create a pod.
@@ -47,8 +49,7 @@ enum Attempt {
 }
 
 impl Failures {
-    /// Records a failed step so that planning continues without it. Returns false if it was already recorded or cannot
-    /// be skipped.
+    /// Records a failed step so that planning continues without it. Returns false if it was already recorded.
     pub fn set_aside(&mut self, step: &Step, problem: &Problem) -> bool {
         match step {
             Step::Note(Note::Release(_)) => self.release.replace(problem.clone()).is_none(),
@@ -61,7 +62,7 @@ impl Failures {
             Step::CreateVolume { name } | Step::DeleteVolume { name, .. } => {
                 self.volumes.insert(name.clone(), problem.clone()).is_none()
             }
-            _ => false,
+            _ => self.other.replace(problem.clone()).is_none(),
         }
     }
 
@@ -162,11 +163,11 @@ impl Constraints {
 
     /// Returns the problems for the `Degraded` condition.
     pub fn problems(&self, world: &World) -> Vec<Problem> {
-        let Failures { release, pods, volumes, .. } = &self.failures;
+        let Failures { release, pods, volumes, other, .. } = &self.failures;
 
         let mut problems = Vec::from_iter(copies::problem(world, self));
         problems.extend(self.unreadable_restore.clone());
-        problems.extend(release.iter().chain(pods.values()).chain(volumes.values()).cloned());
+        problems.extend(release.iter().chain(pods.values()).chain(volumes.values()).chain(other).cloned());
 
         // A pod that has just been rejected says more than a dry run or an earlier rejection.
         if pods.is_empty() {

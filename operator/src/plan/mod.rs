@@ -83,11 +83,41 @@ pub fn next(world: &World) -> Next {
 #[doc(hidden)]
 pub fn decide(world: &World, constraints: &Constraints) -> Next {
     // Only the result of all rules shows that a member's stop is no longer planned.
-    match (apply_rules(world, constraints), rollout::end_move(world)) {
+    let next = match (apply_rules(world, constraints), rollout::end_move(world)) {
         (Next::Wait(doing), Some(step)) => Next::Do(step, doing),
         (Next::Settled, Some(step)) => Next::Do(step, step::doing(Why::Waiting, "updating the status")),
         (next, _) => next,
+    };
+
+    match next {
+        Next::Do(_, doing) if constraints.failures.other.is_some() => match missing_pod(world, constraints) {
+            Some(Decision::Do(step, doing)) => {
+                invariants::check(world, &step);
+                Next::Do(step, doing)
+            }
+            _ => Next::Wait(doing),
+        },
+        next => next,
     }
+}
+
+/// Creates a missing pod ahead of the rules that normally come first. Their step may keep failing, and a member that
+/// gets no pod meanwhile could end the quorum.
+fn missing_pod(world: &World, constraints: &Constraints) -> Option<Decision> {
+    // No member may start while one of these has work to do.
+    let preconditions: &[PlanRule<'_>] = &[
+        &bootstrap::refuse_other_data,
+        &|world| copies::stop(world, constraints),
+        &old_members::stop,
+        &versions::first,
+        &pods::hibernate,
+        &promotion::raise_revision,
+    ];
+    if world.has_incomplete_records() || preconditions.iter().any(|rule| rule(world).is_some()) {
+        return None;
+    }
+
+    pods::create_missing(world, constraints)
 }
 
 fn apply_rules(world: &World, constraints: &Constraints) -> Next {

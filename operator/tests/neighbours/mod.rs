@@ -77,6 +77,26 @@ fn a_pvc_that_must_not_be_deleted_holds_up_nothing_else() {
 }
 
 #[test]
+fn a_step_that_keeps_failing_keeps_no_member_from_getting_a_pod() {
+    for policy in [Policy::MemberDeletions, Policy::PodDeletions] {
+        let mut cluster = settled(5);
+        cluster.sim.admission.policy = Some(policy);
+        cluster.sim.size = 3;
+        cluster.turns(40);
+
+        for name in ["demo-1", "demo-2", "demo-3"] {
+            cluster.sim.lose_pod(name);
+            assert!(cluster.turns(10).says("denied by a policy"), "{policy:?}");
+            assert!(cluster.sim.has_quorum() && cluster.sim.running() >= 3, "{policy:?}");
+        }
+
+        cluster.sim.admission.policy = None;
+        cluster.turns(30);
+        assert!(cluster.sim.is_as_wanted(), "{policy:?}");
+    }
+}
+
+#[test]
 fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
     for (size, room, crashed) in [(3, 0, &["demo-1"][..]), (3, 1, &["demo-1"]), (5, 0, &["demo-1", "demo-5"])]
     {

@@ -133,6 +133,34 @@ fn a_member_that_is_already_down_moves_first() {
 }
 
 #[test]
+fn one_crash_moves_no_voter_that_the_quorum_needs() {
+    let mut cluster = settled(3);
+    cluster.sim.class = "none".to_owned();
+    cluster.sim.lose_volume("demo-3");
+    cluster.turns(20);
+    cluster.sim.edit_badly(Stage::Waits);
+    cluster.turns(20);
+
+    cluster.sim.crash_for("demo-2", 4);
+    cluster.turns(20);
+    assert_eq!(cluster.sim.settings_of("demo-2"), Some(0));
+    assert!(cluster.sim.has_quorum());
+}
+
+#[test]
+fn a_second_bad_edit_goes_to_the_member_that_served_briefly_with_the_first() {
+    let mut cluster = stuck(3, Stage::ServesFor(2));
+    assert_eq!(settings(&mut cluster), "010");
+    cluster.sim.crash_for("demo-1", 30);
+    cluster.turns(15);
+
+    cluster.sim.edit_badly(Stage::Waits);
+    cluster.turns(40);
+    assert_eq!(settings(&mut cluster), "020");
+    assert!(cluster.sim.has_quorum());
+}
+
+#[test]
 fn a_member_that_only_lacks_a_quorum_keeps_its_pod() {
     let mut cluster = settled(3);
     cluster.sim.hang_node("demo-2");

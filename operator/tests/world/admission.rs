@@ -24,6 +24,8 @@ pub enum Policy {
     Pods,
     Volumes,
     VolumeDeletions,
+    MemberDeletions,
+    PodDeletions,
 }
 
 pub(super) fn has_settings(template: &str, settings: u32) -> bool {
@@ -50,7 +52,7 @@ impl Sim {
             Some(Policy::Settings(settings)) => has_settings(template, settings),
             Some(Policy::SettingsUnlessDryRun(settings)) => has_settings(template, settings) && !is_dry_run,
             Some(Policy::Pods) => true,
-            Some(Policy::Volumes | Policy::VolumeDeletions) | None => false,
+            _ => false,
         };
 
         if is_forbidden {
@@ -83,8 +85,10 @@ impl Sim {
             (step, self.admission.policy),
             (Step::CreateVolume { .. }, Some(Policy::Volumes))
                 | (Step::DeleteVolume { .. }, Some(Policy::VolumeDeletions))
+                | (Step::DeleteMember { .. }, Some(Policy::MemberDeletions))
+                | (Step::DeletePod { .. }, Some(Policy::PodDeletions))
         ) {
-            return Err(rejection("a PVC", "denied by a policy"));
+            return Err(rejection("a request", "denied by a policy"));
         }
         let Step::CreatePod { name, as_before, voter, .. } = step else { return Ok(()) };
         let member = world.member(name).expect("it exists");
