@@ -35,6 +35,11 @@ pub(super) async fn backup(session: &Session, cluster: &str, flags: &Flags) -> a
 }
 
 pub(super) async fn restore(session: &Session, name: &str, flags: &Flags) -> anyhow::Result<()> {
+    // An unset shell variable must not turn a restore into a new cluster into a restore in place.
+    for flag in ["into", "to-mark", "to-time"] {
+        anyhow::ensure!(!flags.is_given(flag) || !flags.text(flag).is_empty(), "--{flag} must not be empty");
+    }
+
     let cluster = session.cluster(name).await?;
     let mut point = Restore::default();
     if flags.is_given("to-revision") {
@@ -256,6 +261,23 @@ mod tests {
         for name in ["proof", "verify"] {
             assert!(matches!(backup_kind(&flags("backup", &[(name, "true")])), Ok(BackupKind::Proof)));
             assert!(backup_kind(&flags("backup", &[(name, "true"), ("full", "true")])).is_err());
+        }
+    }
+
+    /// `--into "$UNSET"` used to restore in place.
+    #[tokio::test]
+    async fn a_restore_with_an_empty_flag_writes_nothing() {
+        let server = std::sync::Arc::new(crate::run::mock::Server::default());
+        let metadata = json!({"name": "demo", "namespace": "shop"});
+        server.put("etcdclusters", json!({"metadata": metadata, "spec": {"backup": {"url": "s3://b/p"}}}));
+        // A restore that is not rejected fails at its first write, instead of waiting for an operator.
+        server.die_after(Some(0));
+
+        for empty in ["into", "to-mark", "to-time"] {
+            let flags = flags("restore", &[("to-revision", "7"), (empty, ""), ("yes", "true")]);
+            let error = restore(&Session::of(&server), "demo", &flags).await.unwrap_err();
+
+            assert_eq!(error.to_string(), format!("--{empty} must not be empty"));
         }
     }
 }
