@@ -48,6 +48,10 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
     if let (Next::Do(..), false) = (&pass.next, cluster.spec.paused) {
         pass = pass.again().await?;
         for _ in 0..STEPS {
+            // The spec has just been read again, and may have been paused meanwhile.
+            if pass.cluster.spec.paused {
+                break;
+            }
             let Next::Do(step, doing) = pass.next.clone() else { break };
 
             // Update the status first, so that users see why the step happens. But only the end of the reconcile shows
@@ -70,7 +74,7 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
             pass = pass.again().await?;
         }
     }
-    if !cluster.spec.paused && pass.finish().await? {
+    if !pass.cluster.spec.paused && pass.finish().await? {
         return Ok(Action::requeue(Duration::from_millis(100)));
     }
     pass.report().await?;

@@ -141,6 +141,17 @@ async fn a_cluster_of_size_0_has_no_pods_and_says_so() {
     assert!(server.all("pods").is_empty());
 }
 
+/// Only the cached spec used to be checked, so a reconcile that had begun took all its steps.
+#[tokio::test]
+async fn a_pause_stops_a_reconcile_that_has_begun() {
+    let server = server(json!({}));
+    let operator = operator(&server).await;
+    server.change("etcdclusters", "demo", &json!({"spec": {"paused": true}}));
+
+    cluster::reconcile(&operator, &demo(&operator)).await.expect("the reconcile succeeds");
+    assert!(server.all("etcdmembers").is_empty());
+}
+
 #[tokio::test]
 async fn a_namespace_that_is_being_deleted_is_left_alone() {
     let server = server(json!({"tls": {}}));
