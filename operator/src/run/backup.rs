@@ -57,6 +57,20 @@ impl State {
 
 pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Action, Failed> {
     operator.caches.wait().await;
+    // The cache may still say `Running` after the request has ended. A retry would then overwrite the result.
+    let stored;
+    let backup = if has_reason(backup, "Running") {
+        let backups: Api<EtcdBackup> =
+            Api::namespaced(operator.client.clone(), &backup.namespace().unwrap_or_default());
+        let Some(found) = backups.get_opt(&backup.name_any()).await? else {
+            return Ok(Action::await_change());
+        };
+        stored = found;
+        &stored
+    } else {
+        backup
+    };
+
     let conditions = backup.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
@@ -88,6 +102,10 @@ pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Actio
         State::Waits(..) => Action::requeue(LATER),
         _ => Action::await_change(),
     })
+}
+
+fn has_reason(backup: &EtcdBackup, reason: &str) -> bool {
+    backup.status.iter().flat_map(|status| &status.conditions).any(|condition| condition.reason == reason)
 }
 
 fn proof_pod(backup: &EtcdBackup) -> String {
@@ -142,10 +160,8 @@ async fn order(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
     let Some(link) = link else {
         return Ok(State::Waits("NoMembers", "No member is reachable yet".to_owned()));
     };
-    let conditions = backup.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
-    let is = |reason: &str| conditions.iter().any(|condition| condition.reason == reason);
-    let was_tried = is("Running");
-    if !was_tried && !is("Refused") {
+    let was_tried = has_reason(backup, "Running");
+    if !was_tried && !has_reason(backup, "Refused") {
         // Set the status to `Running` before sending the request. If a retry then finds that the restore point already
         // exists, this status shows that an earlier attempt of this EtcdBackup created it.
         report(operator, backup, &State::Waits("Running", "The request was sent to a member".to_owned()))
@@ -172,13 +188,26 @@ async fn copy(client: &Client) -> State {
 async fn mark(client: &Client, name: &str, was_tried: bool) -> State {
     let request = retcdpb::BackupMarkRequest { name: name.to_owned() };
     let revision = match client.with_timeout(MARK_TIMEOUT).call(request).await {
-        Ok(made) => Some(made.revision),
-        // An earlier request succeeded, but its response was lost.
-        Err(error) if was_tried && error.to_string().contains(" already") => None,
+        Ok(made) => made.revision,
+        // The response to an earlier request was lost. Members do not tell when a restore point was created.
+        Err(error) if was_tried && error.to_string().contains(" already") => {
+            let message = format!(
+                "The restore point exists, but the response to an earlier request was lost. If the name {name} was \
+                 used before, it is the older restore point. To return to it, create an EtcdRestore with `toMark: {name}`"
+            );
+            return State::Done { revision: None, object: None, message };
+        }
+        // This must be final. After a retry that timed out, the old restore point would count as this one.
+        Err(error) if error.to_string().contains(" already") => {
+            return State::Failed(format!(
+                "The archive already has a restore point named {name}, which may be older than this request. Next: \
+                 create an EtcdBackup with another name"
+            ));
+        }
         Err(error) => return refused(&error),
     };
     State::Done {
-        revision,
+        revision: Some(revision),
         object: None,
         message: format!(
             "The restore point was created. To return to it, create an EtcdRestore with `toMark: {name}`"
@@ -353,7 +382,7 @@ mod tests {
             async |member: &FakeMember| Client::connect(Options::new([&member.url])).await.expect("a client");
         let reason = |state: State| state.finding().reason;
         assert_eq!(reason(mark(&client(&late).await, "here", false).await), "Running");
-        assert_eq!(reason(mark(&client(&there).await, "here", false).await), "Refused");
+        assert_eq!(reason(mark(&client(&there).await, "here", false).await), "Failed");
         assert_eq!(reason(mark(&client(&there).await, "here", true).await), "Done");
     }
 

@@ -459,6 +459,22 @@ async fn the_pod_of_a_verification_is_deleted_with_its_volume_when_it_is_not_nee
 }
 
 #[tokio::test]
+async fn an_outdated_cache_does_not_reopen_a_failed_backup() {
+    let server = server(json!({}));
+    let backup = |reason: &str| {
+        let condition = json!({"type": "Complete", "status": "False", "reason": reason, "message": "",
+            "lastTransitionTime": "2026-12-20T10:00:00Z"});
+        json!({"metadata": {"name": "before", "namespace": "shop"}, "spec": {"cluster": "gone"},
+            "status": {"conditions": [condition]}})
+    };
+    server.put("etcdbackups", backup("Failed"));
+
+    let cached = serde_json::from_value(backup("Running")).expect("a backup");
+    super::backup::reconcile(&*operator(&server).await, &cached).await.expect("it is reconciled");
+    assert_eq!(server.all("etcdbackups")["before"]["status"]["conditions"][0]["reason"], "Failed");
+}
+
+#[tokio::test]
 async fn a_reconcile_times_out() {
     let soon = Some(Duration::from_millis(10));
     assert!(super::within(soon, std::future::pending()).await.is_err());
