@@ -44,7 +44,7 @@ pub(super) async fn restore(
     }
     let cluster = &restore.spec.cluster;
     let cause = match timeout(CANCEL_TIMEOUT, cancel(session, restore)).await {
-        Ok(Ok(true)) => anyhow::bail!("{name} was cancelled. {cluster} is unchanged"),
+        Ok(Ok(true)) => anyhow::bail!(cancelled_text(restore)),
         Ok(Ok(false)) => anyhow::bail!(
             "too late to cancel {name}: {cluster} is switching to the restored data. The old members keep their \
              volumes: list them with `kubectl etcd members {cluster}`"
@@ -57,6 +57,19 @@ pub(super) async fn restore(
          --ignore-not-found`. Then check the result with `kubectl etcd status {cluster}`",
         session.namespace
     )
+}
+
+/// Describes a restore that was deleted before the cluster switched to its data.
+fn cancelled_text(restore: &EtcdRestore) -> String {
+    let (name, cluster) = (restore.name_any(), &restore.spec.cluster);
+    match &restore.spec.member {
+        None => format!("{name} was cancelled. {cluster} is unchanged"),
+        // A promotion begins with a single write, which the operator may have planned before the deletion.
+        Some(member) => format!(
+            "{name} was cancelled, and {member} has not been promoted so far. If the operator was just starting the \
+             promotion, it still completes it: check with `kubectl etcd status {cluster}`"
+        ),
+    }
 }
 
 /// Returns a future that completes on Ctrl-C or SIGTERM. The signal handlers are installed immediately, not when the
@@ -121,5 +134,31 @@ where
             said = message;
         }
         sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::run::mock::Server;
+
+    #[tokio::test]
+    async fn a_cancelled_promotion_does_not_promise_an_unchanged_cluster() {
+        for (member, is_promised) in [(None, true), (Some("demo-1"), false)] {
+            let server = Arc::new(Server::default());
+            let metadata = json!({"name": "back", "namespace": "shop"});
+            let request = json!({"metadata": metadata, "spec": {"cluster": "demo", "member": member}});
+            server.put("etcdrestores", request.clone());
+
+            let request = serde_json::from_value(request).unwrap();
+            let text = restore(&Session::of(&server), &request, async {}).await.unwrap_err().to_string();
+
+            assert!(text.contains("was cancelled"), "{text}");
+            assert_eq!(text.contains("is unchanged"), is_promised, "{text}");
+        }
     }
 }
