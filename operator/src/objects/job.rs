@@ -48,6 +48,20 @@ impl<'a> Archive<'a> {
     }
 }
 
+/// Returns whether a restore reads the cluster's own archive, by default or by its URL.
+pub(crate) fn is_own_archive(cluster: &EtcdCluster, restore: &Restore) -> bool {
+    restore.url.is_none() || restore.url.as_ref() == cluster.spec.backup.as_ref().map(|backup| &backup.url)
+}
+
+/// Returns whether a restore asks for the newest state of the cluster's own archive.
+pub(crate) fn is_own_newest_state(cluster: &EtcdCluster, restore: &Restore) -> bool {
+    let has_target = restore.line.is_some()
+        || restore.to_revision.is_some()
+        || restore.to_time.is_some()
+        || restore.to_mark.is_some();
+    is_own_archive(cluster, restore) && !has_target
+}
+
 /// The container image that provides `etcdutl`. This struct is serialized into the fingerprint of the restore pod, so
 /// renaming a field changes that fingerprint.
 #[derive(Clone, Copy, Serialize)]

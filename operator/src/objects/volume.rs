@@ -10,6 +10,7 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::job::is_own_newest_state;
 use super::{extended, fingerprint, metadata, permitted};
 use crate::api::{EtcdCluster, EtcdMemberSpec, ExtraMetadata, Release, Storage, names};
 
@@ -142,14 +143,12 @@ pub(crate) fn restore_target(cluster: &EtcdCluster) -> String {
     let Some(restore) = cluster.spec.restore.as_ref().filter(|restore| !restore.if_archive_has_data) else {
         return String::new();
     };
-    let point =
-        [json!(restore.line), json!(restore.to_revision), json!(restore.to_time), json!(restore.to_mark)];
-    let is_own_archive = restore.url.is_none()
-        || restore.url.as_ref() == cluster.spec.backup.as_ref().map(|backup| &backup.url);
-
-    if is_own_archive && point.iter().all(Value::is_null) {
+    if is_own_newest_state(cluster, restore) {
         return String::new();
     }
+
+    let point =
+        [json!(restore.line), json!(restore.to_revision), json!(restore.to_time), json!(restore.to_mark)];
     fingerprint(&[json!([restore.url, point]).to_string().as_bytes()])
 }
 

@@ -17,7 +17,7 @@ use super::context::Operator;
 use super::observe::Objects;
 use super::{Failed, log, pod_status, status};
 use crate::api::{DoneRestore, EtcdCluster, EtcdRestore, EtcdRestoreStatus, NoQuorumPeriod, Restore};
-use crate::objects::job::Archive;
+use crate::objects::job::{Archive, is_own_newest_state};
 use crate::plan::report::Finding;
 use crate::plan::{RestoreRequest, Source, World, restore_text};
 
@@ -110,7 +110,7 @@ pub fn order(cluster: &EtcdCluster, objects: &Objects) -> Option<RestoreRequest>
         id: restore.uid().unwrap_or_default(),
         source,
         is_old: has_expired(cluster, objects, restore),
-        is_newest: restore.spec.point() == Restore::default(),
+        is_newest: is_own_newest_state(cluster, &restore.spec.point()),
         is_followed: is_down(cluster) && restores.iter().any(is_later),
     })
 }
@@ -397,6 +397,33 @@ mod tests {
             assert!(reconcile_once(&server).await);
             let pod = server.all("pods")["demo-1"].to_string();
             assert!(pod.contains(r#""--bump-revision=8000000000","--mark-compacted""#), "{pod}");
+        }
+    }
+
+    /// The planner refuses such a restore while the cluster serves. `secret` or `url` used to bypass that.
+    #[test]
+    fn a_restore_without_a_target_is_recognised_however_it_names_the_own_archive() {
+        let cluster = json!({"metadata": {}, "spec": {"backup": {"url": "s3://b/p"}}});
+        let cluster = serde_json::from_value(cluster).unwrap();
+
+        for (spec, is_newest) in [
+            (json!({"cluster": "demo"}), true),
+            (json!({"cluster": "demo", "secret": "keys"}), true),
+            (json!({"cluster": "demo", "url": "s3://b/p"}), true),
+            (json!({"cluster": "demo", "url": "s3://b/other"}), false),
+            (json!({"cluster": "demo", "line": 2}), false),
+            (json!({"cluster": "demo", "toMark": "m"}), false),
+        ] {
+            let restore = json!({"metadata": {"creationTimestamp": "2026-12-20T10:00:00Z"}, "spec": spec});
+            let objects = super::Objects {
+                members: Vec::new(),
+                pods: Vec::new(),
+                volumes: Vec::new(),
+                restores: vec![Arc::new(serde_json::from_value(restore).unwrap())],
+                unreadable_restore: None,
+            };
+
+            assert_eq!(super::order(&cluster, &objects).unwrap().is_newest, is_newest, "{spec}");
         }
     }
 
