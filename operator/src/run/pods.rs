@@ -167,7 +167,7 @@ impl StepContext<'_> {
         self.update_volume_record(&record.name_any(), |memo| memo.release = Some(release)).await?;
 
         // The cluster's own archive may be from any epoch. Another archive holds no users of this cluster.
-        let had_users = point.url.is_none()
+        let had_users = job::is_own_archive(self.cluster, &point)
             && self.seen.world.epoch() > 0
             && accounts::may_have_managed_users(self.operator, self.cluster, 0).await?;
         let mut pod = job::restore(self.cluster, record, &point, archive, tools, had_users);

@@ -371,6 +371,7 @@ mod tests {
             (true, Some(1), None, false),
             (true, None, Some("s3://b/other"), false),
             (true, None, None, true),
+            (true, None, Some("s3://b/p"), true),
         ] {
             let server = born(json!({"backup": {"url": "s3://b/p"}}));
             server.change("etcdclusters", "demo", &json!({"status": {"manualAuthEpoch": manual_epoch}}));
