@@ -13,7 +13,9 @@ use kube::ResourceExt as _;
 
 use super::Failed;
 use super::context::Operator;
-use super::secrets::{Missing, Then, kept, make_root_password, read, read_own, value, version, write};
+use super::secrets::{
+    Missing, Then, kept, make_root_password, read, read_own, value_with_version, version, write,
+};
 use crate::api::{Access, Accounts, Auth, EtcdCluster, Permission, Role, names};
 use crate::objects::fingerprint;
 use crate::plan::report::Problem;
@@ -142,8 +144,9 @@ pub async fn settle(
     let users = auth.users.iter().map(|user| (user.name.as_str(), &user.password_secret));
     for (user, secret) in users.chain([(ROOT, &root_secret)]) {
         // Reading the password fails with a message for the user if the Secret is missing or invalid.
-        passwords.insert(user.to_owned(), value(operator, cluster, secret, "password").await?);
-        wanted.users.insert(user.to_owned(), version(operator, cluster, secret).unwrap_or_default());
+        let (password, version) = value_with_version(operator, cluster, secret, "password").await?;
+        passwords.insert(user.to_owned(), password);
+        wanted.users.insert(user.to_owned(), version);
     }
     let noted = status.accounts.unwrap_or_default();
     if noted == wanted {

@@ -178,14 +178,23 @@ pub async fn value(
     name: &str,
     key: &str,
 ) -> Result<String, Missing> {
-    let Some(contents) = read(operator, cluster, name).await? else {
+    Ok(value_with_version(operator, cluster, name, key).await?.0)
+}
+
+/// Returns one value of a user's Secret, and the resource version that it was read from.
+pub(super) async fn value_with_version(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    name: &str,
+    key: &str,
+) -> Result<(String, String), Missing> {
+    let Some(known) = load(operator, cluster, name).await? else {
         return Err(problem("SecretMissing", format!("There is no Secret {name}. Next: create it")));
     };
-    contents
-        .get(key)
-        .filter(|value| !value.is_empty())
-        .cloned()
-        .ok_or_else(|| problem("SecretInvalid", format!("The Secret {name} has no {key}. Next: add it")))
+    let Some(value) = known.contents.get(key).filter(|value| !value.is_empty()) else {
+        return Err(problem("SecretInvalid", format!("The Secret {name} has no {key}. Next: add it")));
+    };
+    Ok((value.clone(), known.version))
 }
 
 /// What happens to a Secret when its cluster is deleted.

@@ -378,6 +378,25 @@ async fn a_promotion_disables_auth_only_if_the_operator_enabled_it() {
     }
 }
 
+/// The version used to come from the watch cache. If it was newer than the password, the change was never applied.
+#[tokio::test]
+async fn the_recorded_version_of_a_secret_is_that_of_the_applied_password() {
+    let server = server(json!({"auth": {"rootSecret": "given"}}));
+    server.change("etcdclusters", "demo", &json!({"status": {"clusterId": "1"}}));
+    server.put("secrets", secret("given", &[("password", "first")]));
+    let operator = operator(&server).await;
+    server.remove("secrets", "given");
+    server.put("secrets", secret("given", &[("password", "second")]));
+
+    let member = super::fake_member::FakeMember::new(|_, _| Ok(Vec::new())).await;
+    let client = client::Client::connect(client::Options::new([&member.url])).await.expect("a client");
+    let outcome = super::accounts::settle(&operator, &demo(&operator), &client).await;
+
+    let Ok(Some(Some(accounts))) = outcome else { panic!("the accounts were not applied") };
+    assert_eq!(part(&server, "demo-operator", "password"), "second");
+    assert_eq!(server.all("secrets")["given"]["metadata"]["resourceVersion"], accounts.users["root"]);
+}
+
 /// A restarted operator must rebuild the occupied rollout slots. Otherwise it would hand them all out a second time.
 #[tokio::test]
 async fn rollout_slots_survive_an_operator_restart() {
