@@ -20,7 +20,7 @@ use super::context::Operator;
 use super::observe::{Objects, Seen, common, expansion, has_owner_named, holds_data_of, is_of};
 use super::secrets::{Material, Missing};
 use super::upgrade_check::examine;
-use super::{pod_status, refusals, restore, settings};
+use super::{adopted, pod_status, refusals, restore, settings};
 use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Release, Settings, Start, names};
 use crate::objects::job;
 use crate::objects::pod::DATA_DIR;
@@ -136,13 +136,7 @@ impl StepContext<'_> {
                 let patch = json!({"metadata": {"labels": {names::ROLE: "voter"}}});
                 self.patch::<Pod>(name, patch).await?;
             }
-            Step::ScaleAdopted { replicas } => {
-                let Some(adopt) = &self.cluster.spec.adopt else { return Ok(Outcome::Done) };
-                let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
-                self.api::<StatefulSet>()
-                    .patch_scale(&adopt.stateful_set, &PatchParams::default(), &patch)
-                    .await?;
-            }
+            Step::ScaleAdopted { replicas } => self.scale_adopted(*replicas).await?,
             Step::EndRestore { id, outcome } => {
                 let its = self.objects.restores.iter().find(|restore| restore.uid().as_ref() == Some(id));
                 if let Some(restore) = its {
@@ -153,6 +147,18 @@ impl StepContext<'_> {
             step => return self.ask_members(step).await,
         }
         Ok(Outcome::Done)
+    }
+
+    async fn scale_adopted(&self, replicas: i32) -> Result<(), Missing> {
+        let Some(adopt) = &self.cluster.spec.adopt else { return Ok(()) };
+        let sets = self.api::<StatefulSet>();
+        if let Some(problem) = adopted::retention_problem(&sets.get(&adopt.stateful_set).await?) {
+            return Err(Missing::Problem(problem));
+        }
+
+        let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
+        sets.patch_scale(&adopt.stateful_set, &PatchParams::default(), &patch).await?;
+        Ok(())
     }
 
     /// Returns a prefix of the cluster's UID, which distinguishes it from other clusters.

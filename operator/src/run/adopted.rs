@@ -10,6 +10,7 @@ use kube::{Api, ResourceExt as _};
 
 use super::Failed;
 use super::context::Operator;
+use super::observe::Objects;
 use crate::api::{Adopt, EtcdCluster, names};
 use crate::objects::pod::pod_metadata;
 use crate::plan::Adoption;
@@ -63,22 +64,20 @@ pub struct Adopted {
 }
 
 impl Adopted {
-    pub async fn find(operator: &Operator, cluster: &EtcdCluster) -> Result<Self, Failed> {
+    pub async fn find(operator: &Operator, cluster: &EtcdCluster, objects: &Objects) -> Result<Self, Failed> {
         let Some(adopt) = adoption(cluster) else { return Ok(Self::default()) };
         let namespace = cluster.namespace().unwrap_or_default();
         let sets: Api<StatefulSet> = Api::namespaced(operator.client.clone(), &namespace);
         let Some(set) = sets.get_opt(&adopt.stateful_set).await? else { return Ok(Self::default()) };
-        let spec = set.spec;
-        let retention = spec.persistent_volume_claim_retention_policy.as_ref();
-        if retention.is_some_and(|retention| retention.when_scaled.as_deref() == Some("Delete")) {
-            let name = &adopt.stateful_set;
-            let message = format!(
-                "The StatefulSet {name} deletes volumes when it is scaled down. Next: set its \
-                 persistentVolumeClaimRetentionPolicy.whenScaled to Retain"
-            );
-            let problem = Some(Problem { reason: "StepFailed", message });
+
+        // Without pods to join, the adoption does not begin. Once it has begun, the old members must stay visible, or
+        // they would look dead and pass all checks. The step that scales the StatefulSet down is refused instead.
+        let problem = retention_problem(&set);
+        if problem.is_some() && objects.members.is_empty() {
             return Ok(Self { problem, ..Self::default() });
         }
+
+        let spec = set.spec;
         let labels: BTreeMap<_, _> = spec.selector.match_labels.unwrap_or_default();
         let selector =
             labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
@@ -93,8 +92,23 @@ impl Adopted {
 
         let services: Api<Service> = Api::namespaced(operator.client.clone(), &namespace);
         let comparison = compare(cluster, &pods, &services.list(&ListParams::default()).await?.items);
-        Ok(Self { replicas: spec.replicas, pods, comparison, problem: None })
+        Ok(Self { replicas: spec.replicas, pods, comparison, problem })
     }
+}
+
+/// Reports a StatefulSet that must not be scaled down, because that would delete its PVCs.
+pub(super) fn retention_problem(set: &StatefulSet) -> Option<Problem> {
+    let retention = set.spec.persistent_volume_claim_retention_policy.as_ref()?;
+    if retention.when_scaled.as_deref() != Some("Delete") {
+        return None;
+    }
+
+    let message = format!(
+        "The StatefulSet {} deletes volumes when it is scaled down. Next: set its \
+         persistentVolumeClaimRetentionPolicy.whenScaled to Retain",
+        set.name_any()
+    );
+    Some(Problem { reason: "StepFailed", message })
 }
 
 fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoption {

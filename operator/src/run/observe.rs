@@ -140,7 +140,7 @@ pub async fn observe(
     objects: &Objects,
     material: Option<&Material>,
 ) -> Result<Seen, Failed> {
-    let adopted = Adopted::find(operator, cluster).await?;
+    let adopted = Adopted::find(operator, cluster, objects).await?;
     let noted = noted(cluster, material);
     let credentials = Credentials::read(operator, cluster, objects, noted.epoch).await?;
     let mut problems = Vec::from_iter(adopted.problem.clone());

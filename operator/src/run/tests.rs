@@ -219,6 +219,28 @@ async fn a_refused_eviction_becomes_a_deletion_only_for_a_second_budget() {
     }
 }
 
+/// Such a StatefulSet used to look empty, so the adoption could end while its pods were running.
+#[tokio::test]
+async fn a_stateful_set_that_deletes_volumes_is_observed_but_not_scaled_down() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+    server.change("etcdclusters", "demo", &json!({"spec": {"adopt": {"statefulSet": "old"}}}));
+    let spec = json!({"replicas": 3, "selector": {}, "template": {},
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+    server.put("statefulsets", json!({"metadata": {"name": "old", "namespace": "shop"}, "spec": spec}));
+
+    let operator = &operator(&server).await;
+    let cluster = &demo(operator);
+    let objects = &Objects::cached(operator, cluster);
+    let seen = &observe(operator, cluster, objects, None).await.unwrap();
+    assert_eq!(seen.world.adopted_pods, Some(3));
+    assert!(seen.problems.iter().any(|problem| problem.message.contains("whenScaled")));
+
+    let step = Step::ScaleAdopted { replicas: 2 };
+    assert!(StepContext { operator, cluster, objects, seen, material: None }.act(&step).await.is_err());
+    assert_eq!(server.all("statefulsets")["old"]["spec"]["replicas"], 3);
+}
+
 #[tokio::test]
 async fn the_next_operator_knows_the_last_leader() {
     let server = server(json!({}));
