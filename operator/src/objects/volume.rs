@@ -37,8 +37,11 @@ pub struct VolumeRecord {
     pub filled: Option<String>,
     /// Whether the member's peer URL uses https.
     pub encrypted: bool,
-    /// The fingerprint of the `spec.restore` that the cluster began with; empty if that named no particular data. Operators
-    /// before 0.6.0 did not record it.
+    /// The `spec.restore` that the cluster began with:
+    ///
+    /// - `Some(fingerprint)`: it named an archive or a recovery target.
+    /// - `Some("")`: it was absent, or named no particular data.
+    /// - `None`: unknown, because operators before 0.6.0 did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
     /// The keys that came from `storage.labels`, so that they can be removed again.
@@ -110,8 +113,10 @@ pub(crate) fn metadata_patch(cluster: &EtcdCluster, volume: &PersistentVolumeCla
     new.labels = extra.labels.keys().cloned().collect();
     new.annotations = extra.annotations.keys().cloned().collect();
     // A cluster that an older operator has restored must still resume when it is re-created from the same manifest.
-    if old.target.is_none() && cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some()) {
-        new.target = Some(restore_target(cluster)).filter(|target| !target.is_empty());
+    let has_served = cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some());
+    let target = restore_target(cluster);
+    if old.target.is_none() && has_served && !target.is_empty() {
+        new.target = Some(target);
     }
 
     let labels = changes(volume.labels(), &old.labels, extra.labels);
@@ -156,15 +161,17 @@ pub(crate) fn restore_target(cluster: &EtcdCluster) -> String {
 pub(crate) fn has_other_target(cluster: &EtcdCluster, volume: &PersistentVolumeClaim) -> bool {
     let status = cluster.status.as_ref();
     let epoch = status.map_or(0, |status| status.epoch);
+    // An EtcdRestore or a promotion clears the cluster ID for a while. Both lead to an epoch after the first.
+    let has_served = status.is_some_and(|status| status.cluster_id.is_some()) || epoch > 1;
     let wanted = restore_target(cluster);
-    if wanted.is_empty() || epoch > 1 || status.is_some_and(|status| status.cluster_id.is_some()) {
+    if wanted.is_empty() || has_served {
         return false;
     }
 
     let Some(stored) = VolumeRecord::of(volume).filter(|stored| !stored.record.filling) else { return false };
     match stored.target {
         Some(target) => target != wanted,
-        // In a later epoch, an older operator has accepted the PVC.
+        // An older operator created the PVC. If the cluster has an epoch, that operator has already accepted it.
         None => epoch == 0,
     }
 }

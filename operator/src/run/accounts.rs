@@ -14,7 +14,8 @@ use kube::ResourceExt as _;
 use super::Failed;
 use super::context::Operator;
 use super::secrets::{
-    Missing, Then, kept, make_root_password, read, read_own, value_with_version, version, write,
+    Missing, Then, applied_password_secret, make_root_password, read, read_own, value_with_version, version,
+    write,
 };
 use crate::api::{Access, Accounts, Auth, EtcdCluster, Permission, Role, names};
 use crate::objects::fingerprint;
@@ -53,7 +54,7 @@ pub async fn root_password(
 /// Returns the root password that the operator applied last. It may have been applied to an earlier cluster with the
 /// same name, whose PVCs this cluster reuses.
 async fn last_password(operator: &Operator, cluster: &EtcdCluster) -> Result<Option<String>, Failed> {
-    let secret = kept(&cluster.name_any());
+    let secret = applied_password_secret(&cluster.name_any());
     // Check the watch cache first. Most clusters have no such Secret, so this usually saves a request to the API
     // server.
     if version(operator, cluster, &secret).is_none() {
@@ -75,7 +76,7 @@ pub async fn may_have_managed_users(
         return Ok(false);
     }
 
-    let secret = kept(&cluster.name_any());
+    let secret = applied_password_secret(&cluster.name_any());
     if version(operator, cluster, &secret).is_none() {
         return Ok(false);
     }
@@ -111,32 +112,44 @@ pub fn missing_password() -> Problem {
     Problem { reason: "MembersRefuse", message: text.to_owned() }
 }
 
-/// Applies the declared users and roles. Returns the new value of `status.accounts`, or `None` if nothing changed.
-pub async fn settle(
+/// What [`settle`] has done.
+pub(super) enum AccountsOutcome {
+    Unchanged,
+    /// `spec.auth` was removed, so authentication was disabled.
+    Disabled,
+    /// The new value of `status.accounts`.
+    Applied(Accounts),
+}
+
+/// Applies the declared users and roles.
+pub(super) async fn settle(
     operator: &Operator,
     cluster: &EtcdCluster,
     client: &Client,
-) -> Result<Option<Option<Accounts>>, Missing> {
+) -> Result<AccountsOutcome, Missing> {
     let status = cluster.status.clone().unwrap_or_default();
+    let own_secret = applied_password_secret(&cluster.name_any());
     let Some(auth) = &cluster.spec.auth else {
         if status.accounts.is_none() && last_password(operator, cluster).await?.is_none() {
-            return Ok(None);
+            return Ok(AccountsOutcome::Unchanged);
         }
         tolerate(client.call(pb::AuthDisableRequest {}).await, &["authentication is not enabled"])?;
         let data = [(ENDED.to_owned(), status.epoch.to_string())].into();
-        write(operator, cluster, (&kept(&cluster.name_any()), "Opaque", Then::Stays), data).await?;
-        return Ok(Some(None));
+        write(operator, cluster, (&own_secret, "Opaque", Then::Stays), data).await?;
+        return Ok(AccountsOutcome::Disabled);
     };
+
     // The cluster ID is part of the fingerprint computed below. It appears in the status shortly after the cluster
     // first serves; until then, do nothing.
-    let Some(cluster_id) = &status.cluster_id else { return Ok(None) };
+    let Some(cluster_id) = &status.cluster_id else { return Ok(AccountsOutcome::Unchanged) };
     if auth.root_secret.is_none() {
         make_root_password(operator, cluster).await?;
     }
+
     let root_secret = root_secret(cluster).unwrap_or_default();
     let mut passwords = BTreeMap::new();
     let mut wanted = Accounts {
-        from: from(auth, status.epoch, cluster_id),
+        from: accounts_fingerprint(auth, status.epoch, cluster_id),
         root_secret: root_secret.clone(),
         users: BTreeMap::new(),
         roles: auth.roles.iter().map(|role| role.name.clone()).collect(),
@@ -148,76 +161,82 @@ pub async fn settle(
         passwords.insert(user.to_owned(), password);
         wanted.users.insert(user.to_owned(), version);
     }
-    let noted = status.accounts.unwrap_or_default();
-    if noted == wanted {
-        return Ok(None);
+
+    let applied = status.accounts.unwrap_or_default();
+    if applied == wanted {
+        return Ok(AccountsOutcome::Unchanged);
     }
-    make(client, auth, &passwords, &noted, &wanted).await?;
+
+    apply_accounts(client, auth, &passwords, &applied, &wanted).await?;
     let password = passwords.remove(ROOT).unwrap_or_default();
     let data = [("password".to_owned(), password)].into();
-    write(operator, cluster, (&kept(&cluster.name_any()), "Opaque", Then::Stays), data).await?;
-    Ok(Some(Some(wanted)))
+    write(operator, cluster, (&own_secret, "Opaque", Then::Stays), data).await?;
+    Ok(AccountsOutcome::Applied(wanted))
 }
 
-/// Returns the fingerprint of `auth`, a dash, and the fingerprint of the epoch and cluster ID.
-fn from(auth: &Auth, epoch: i32, cluster_id: &str) -> String {
+/// Returns the fingerprint of `auth`, a dash, and the fingerprint of the data: its epoch and cluster ID. A restore
+/// changes the second part.
+fn accounts_fingerprint(auth: &Auth, epoch: i32, cluster_id: &str) -> String {
     let declared = serde_json::to_vec(auth).unwrap_or_default();
-    let life = fingerprint(&[&epoch.to_le_bytes(), cluster_id.as_bytes()]);
-    format!("{}-{life}", fingerprint(&[&declared]))
+    let data_fingerprint = fingerprint(&[&epoch.to_le_bytes(), cluster_id.as_bytes()]);
+    format!("{}-{data_fingerprint}", fingerprint(&[&declared]))
 }
 
 /// Returns whether the user's password in etcd may differ from the desired one.
-fn is_new(user: &str, noted: &Accounts, wanted: &Accounts) -> bool {
-    let life = |accounts: &Accounts| accounts.from.split('-').nth(1).map(str::to_owned);
-    life(noted) != life(wanted) || noted.users.get(user) != wanted.users.get(user)
+fn needs_password(user: &str, applied: &Accounts, wanted: &Accounts) -> bool {
+    let data_fingerprint = |accounts: &Accounts| accounts.from.split('-').nth(1).map(str::to_owned);
+    data_fingerprint(applied) != data_fingerprint(wanted) || applied.users.get(user) != wanted.users.get(user)
 }
 
-async fn make(
+async fn apply_accounts(
     client: &Client,
     auth: &Auth,
     passwords: &BTreeMap<String, String>,
-    noted: &Accounts,
+    applied: &Accounts,
     wanted: &Accounts,
 ) -> Result<(), Missing> {
-    make_roles(client, &auth.roles).await?;
+    apply_roles(client, &auth.roles).await?;
     for (user, password) in passwords.iter().filter(|(user, _)| *user != ROOT) {
-        let was_there = make_user(client, user, password, &roles_of(auth, user)).await?;
-        if was_there && is_new(user, noted, wanted) {
+        let existed = apply_user(client, user, password, &roles_of(auth, user)).await?;
+        if existed && needs_password(user, applied, wanted) {
             set_password(client, user, password).await?;
         }
     }
-    for user in noted.users.keys().filter(|user| !wanted.users.contains_key(*user)) {
+
+    for user in applied.users.keys().filter(|user| !wanted.users.contains_key(*user)) {
         tolerate(
             client.call(pb::AuthUserDeleteRequest { name: user.clone() }).await,
             &["user name not found"],
         )?;
     }
-    for role in noted.roles.iter().filter(|role| !wanted.roles.contains(role)) {
+    for role in applied.roles.iter().filter(|role| !wanted.roles.contains(role)) {
         tolerate(
             client.call(pb::AuthRoleDeleteRequest { role: role.clone() }).await,
             &["role name not found"],
         )?;
     }
+
     let password = passwords.get(ROOT).map(String::as_str).unwrap_or_default();
-    let was_there = make_user(client, ROOT, password, &roles_of(auth, ROOT)).await?;
+    let existed = apply_user(client, ROOT, password, &roles_of(auth, ROOT)).await?;
     client.call(pb::AuthEnableRequest {}).await.map_err(failed)?;
     // Change the password of root last, because that invalidates the operator's own auth token.
-    if was_there && is_new(ROOT, noted, wanted) {
+    if existed && needs_password(ROOT, applied, wanted) {
         set_password(client, ROOT, password).await?;
     }
     Ok(())
 }
 
 fn roles_of(auth: &Auth, user: &str) -> BTreeSet<String> {
-    match auth.users.iter().find(|declared| declared.name == user) {
-        Some(declared) => declared.roles.iter().cloned().collect(),
-        None => BTreeSet::from([ROOT.to_owned()]),
+    if user == ROOT {
+        return BTreeSet::from([ROOT.to_owned()]);
     }
+    let declared = auth.users.iter().find(|declared| declared.name == user);
+    declared.into_iter().flat_map(|declared| declared.roles.iter().cloned()).collect()
 }
 
 /// Creates a user or updates its roles. Returns whether the user already existed; the password of an existing user is
 /// not changed here.
-async fn make_user(
+async fn apply_user(
     client: &Client,
     name: &str,
     password: &str,
@@ -236,7 +255,7 @@ async fn make_user(
         }
         Err(error) => return Err(failed(error)),
     };
-    let was_there = known.is_some();
+    let existed = known.is_some();
     let has: BTreeSet<String> = known.unwrap_or_default();
     for role in roles.difference(&has) {
         let request = pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
@@ -246,7 +265,7 @@ async fn make_user(
         let request = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
         client.call(request).await.map_err(failed)?;
     }
-    Ok(was_there)
+    Ok(existed)
 }
 
 async fn set_password(client: &Client, name: &str, password: &str) -> Result<(), Missing> {
@@ -255,7 +274,7 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
     client.call(request).await.map(drop).map_err(failed)
 }
 
-async fn make_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
+async fn apply_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
     tolerate(
         client.call(pb::AuthRoleAddRequest { name: ROOT.to_owned() }).await,
         &["role name already exists"],
@@ -335,14 +354,17 @@ mod tests {
         let auth = Auth::default();
         let users: BTreeMap<_, _> = [("alice".to_owned(), "1".to_owned())].into();
         let made = |epoch, id| Accounts {
-            from: from(&auth, epoch, id),
+            from: accounts_fingerprint(&auth, epoch, id),
             users: users.clone(),
             ..Accounts::default()
         };
-        let noted = made(1, "a");
-        assert!(!is_new("alice", &noted, &made(1, "a")));
-        assert!(is_new("alice", &noted, &made(2, "a")) && is_new("alice", &noted, &made(1, "b")));
-        assert_ne!(noted, made(2, "a"));
+        let applied = made(1, "a");
+        assert!(!needs_password("alice", &applied, &made(1, "a")));
+        assert!(
+            needs_password("alice", &applied, &made(2, "a"))
+                && needs_password("alice", &applied, &made(1, "b"))
+        );
+        assert_ne!(applied, made(2, "a"));
     }
 
     #[test]
@@ -363,7 +385,7 @@ mod tests {
         let client = Client::connect(Options::new([&member.url])).await.expect("a client");
         let passwords = ["alice", "root", "zoe"].map(|user| (user.to_owned(), format!("of {user}"))).into();
         let wanted = Accounts { from: "spec-life".to_owned(), ..Accounts::default() };
-        let made = make(&client, &Auth::default(), &passwords, &Accounts::default(), &wanted).await;
+        let made = apply_accounts(&client, &Auth::default(), &passwords, &Accounts::default(), &wanted).await;
         assert!(made.is_ok());
         let calls = member.calls();
         assert_eq!(calls[calls.len() - 2..], ["AuthEnable", "UserChangePassword"]);

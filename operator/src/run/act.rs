@@ -350,16 +350,27 @@ impl StepContext<'_> {
     async fn change(&self, name: &str, change: &Change) -> Result<(), Failed> {
         let Some(record) = self.record(name) else { return Ok(()) };
         let mut spec = record.spec.clone();
-        let volume = self.volume(name).and_then(|volume| volume.uid());
+        let volume_uid = self.volume(name).and_then(|volume| volume.uid());
         match change {
             Change::Begin(id) => {
-                (spec.begun, spec.member_id, spec.volume) = (true, id.map(|id| format!("{id:x}")), volume);
+                spec.begun = true;
+                spec.member_id = id.map(|id| format!("{id:x}"));
+                spec.volume = volume_uid;
             }
             Change::Joined => spec.joined = true,
-            Change::Voted(id) => (spec.voted, spec.member_id) = (true, Some(format!("{id:x}"))),
-            Change::Anew => (spec.begun, spec.volume) = (false, None),
+            Change::Voted(id) => {
+                spec.voted = true;
+                spec.member_id = Some(format!("{id:x}"));
+            }
+            Change::Anew => {
+                spec.begun = false;
+                spec.volume = None;
+            }
             Change::Filled => {
-                (spec.filling, spec.begun, spec.volume) = (false, true, volume);
+                spec.filling = false;
+                spec.begun = true;
+                spec.volume = volume_uid;
+
                 // The restore is complete. Clear the note that the image has an old `etcdutl`, because the next restore
                 // may use a newer image.
                 let uid = self.cluster.uid().unwrap_or_default();
@@ -367,7 +378,9 @@ impl StepContext<'_> {
             }
             Change::Alone(epoch, restore) => {
                 spec.data_epoch = Some(spec.epoch);
-                (spec.alone, spec.epoch, spec.start) = (true, *epoch, Start::Recover);
+                spec.epoch = *epoch;
+                spec.alone = true;
+                spec.start = Start::Recover;
                 spec.restore = Some(restore.clone());
                 spec.raising = true;
             }
@@ -401,7 +414,8 @@ impl StepContext<'_> {
             }
         };
         if let Some(volume) = self.volume(name) {
-            let namespace = self.cluster.namespace().filter(|_| gives_own_urls(change));
+            // Only a change that gives the member peer URLs in this namespace makes the data belong to it.
+            let namespace = if gives_own_urls(change) { self.cluster.namespace() } else { None };
             self.annotate_volume(volume, namespace, update).await?;
         }
 
@@ -438,6 +452,9 @@ impl StepContext<'_> {
     }
 
     /// Updates the member annotation and, in the same write, the namespace of the data.
+    ///
+    /// Nothing is written, not even the namespace, if the PVC is terminating, if its annotation is invalid or copied from
+    /// another PVC, or if `change` leaves the annotation as it is.
     pub(super) async fn annotate_volume(
         &self,
         volume: &PersistentVolumeClaim,

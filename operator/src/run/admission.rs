@@ -15,7 +15,7 @@ use crate::plan::report::Problem;
 
 /// Describes a failure to create `object`.
 pub fn problem(object: &str, failed: &Failed) -> Problem {
-    if failed.is_rejection() {
+    if failed.is_certainly_not_created() {
         return rejection(object, &failed.to_string());
     }
     Problem { reason: "StepFailed", message: format!("Creating {object} failed: {failed}") }

@@ -124,27 +124,50 @@ fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoptio
 
     let new_labels = pod_metadata(cluster, "", "voter").labels.unwrap_or_default();
     let peer_urls = settings.get("initial-advertise-peer-urls").map_or("", String::as_str);
-    let stranded = services.iter().filter(|service| match sends_clients_to(service, &new_labels) {
-        true => containers().any(|container| needs_port_name_of(service, container)),
-        false => pods.iter().any(|pod| sends_clients_to(service, pod.labels())),
-    });
-    let has = |service, number| containers().any(|container| has_port(service, container, number));
-    // Unless the peer URLs are known to be under a headless Service, any Service with the peer port may be in them.
-    let mut headless = services.iter().filter(|service| is_headless(service));
-    let has_pod_names = headless.any(|service| peer_urls.contains(&format!(".{}", service.name_any())));
-    let (for_both, for_clients): (Vec<_>, Vec<_>) =
-        stranded.filter(|service| has(*service, names::CLIENT_PORT)).partition(|service| {
-            is_for_peers(service, peer_urls) || !has_pod_names && has(*service, names::PEER_PORT)
-        });
+    let has_pod_names = services
+        .iter()
+        .any(|service| is_headless(service) && peer_urls.contains(&format!(".{}", service.name_any())));
+
+    let mut client_services = Vec::new();
+    let mut member_services = Vec::new();
+    for service in services {
+        let has = |number| containers().any(|container| has_port(service, container, number));
+        if !has(names::CLIENT_PORT) || !reaches_only_old_members(service, pods, &new_labels) {
+            continue;
+        }
+
+        // Unless the peer URLs are known to be under a headless Service, any Service with the peer port may be in them.
+        let may_be_in_peer_urls = !has_pod_names && has(names::PEER_PORT);
+        if is_for_peers(service, peer_urls) || may_be_in_peer_urls {
+            member_services.push(service.name_any());
+        } else {
+            client_services.push(service.name_any());
+        }
+    }
 
     Adoption {
         missing_flags: missing.map(|(name, value)| format!("{name}: {value:?}")).collect(),
         has_hidden_settings: settings.contains_key("config-file")
             || containers()
                 .any(|container| container.env_from.as_ref().is_some_and(|sources| !sources.is_empty())),
-        services: for_clients.iter().map(|service| service.name_any()).collect(),
-        member_services: for_both.iter().map(|service| service.name_any()).collect(),
+        services: client_services,
+        member_services,
     }
+}
+
+/// Returns whether the Service's clients would have no member left after the adoption.
+fn reaches_only_old_members(
+    service: &Service,
+    old_pods: &[Pod],
+    new_labels: &BTreeMap<String, String>,
+) -> bool {
+    if !sends_clients_to(service, new_labels) {
+        return old_pods.iter().any(|pod| sends_clients_to(service, pod.labels()));
+    }
+
+    // The selector matches the new members, but the port may not.
+    let mut old_containers = old_pods.iter().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
+    old_containers.any(|container| needs_port_name_of(service, container))
 }
 
 /// Returns the flags and `ETCD_*` variables of a container, including those in a shell command.
@@ -205,8 +228,11 @@ fn needs_port_name_of(service: &Service, old: &Container) -> bool {
 
 /// A headless Service does not count, because the old members need it for their own names.
 fn sends_clients_to(service: &Service, labels: &BTreeMap<String, String>) -> bool {
-    let spec = service.spec.as_ref().filter(|_| !is_headless(service));
-    let selector = spec.and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
+    if is_headless(service) {
+        return false;
+    }
+    let selector =
+        service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
 }
 

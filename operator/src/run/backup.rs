@@ -36,11 +36,24 @@ const FAILED_POD_RETENTION: Duration = Duration::from_secs(3600);
 const OTHER_CLUSTER: &str = "holds backups of cluster";
 /// Part of the members' error for a timeline that does not continue the archived data, as after `kubectl etcd promote`.
 const UNACCEPTED_TIMELINE: &str = "etcdutl backup accept";
+/// Part of the members' error for a restore point whose name is taken.
+const MARK_EXISTS: &str = " already";
+/// Part of the members' error for an upload that timed out, and may have succeeded.
+const UPLOAD_UNCERTAIN: &str = "nobody knows";
 
-/// The progress of an EtcdBackup.
+/// The progress of an EtcdBackup. It is stored as the reason of the condition `Complete`.
 enum State {
+    /// The request cannot be sent yet, for this reason.
     Waits(&'static str, String),
-    Done { revision: Option<i64>, object: Option<String>, message: String },
+    /// The request was sent, and may have taken effect.
+    Running(String),
+    /// The last attempt had no effect, and is repeated.
+    Refused(String),
+    Done {
+        revision: Option<i64>,
+        object: Option<String>,
+        message: String,
+    },
     Failed(String),
 }
 
@@ -48,6 +61,8 @@ impl State {
     fn finding(&self) -> Finding {
         let (holds, reason, message) = match self {
             Self::Waits(reason, text) => (false, *reason, text),
+            Self::Running(text) => (false, "Running", text),
+            Self::Refused(text) => (false, "Refused", text),
             Self::Done { message, .. } => (true, "Done", message),
             Self::Failed(text) => (false, "Failed", text),
         };
@@ -55,22 +70,23 @@ impl State {
     }
 }
 
-pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Action, Failed> {
+pub async fn reconcile(operator: &Operator, cached: &EtcdBackup) -> Result<Action, Failed> {
     operator.caches.wait().await;
-    // The cache may still say `Running` after the request has ended. A retry would then overwrite the result.
-    let stored;
-    let backup = if has_reason(backup, "Running") {
-        let backups: Api<EtcdBackup> =
-            Api::namespaced(operator.client.clone(), &backup.namespace().unwrap_or_default());
-        let Some(found) = backups.get_opt(&backup.name_any()).await? else {
-            return Ok(Action::await_change());
-        };
-        stored = found;
-        &stored
-    } else {
-        backup
-    };
+    if !has_reason(cached, "Running") {
+        return advance(operator, cached).await;
+    }
 
+    // The cache may still say `Running` after the request has ended. A retry would then overwrite the result.
+    let backups: Api<EtcdBackup> =
+        Api::namespaced(operator.client.clone(), &cached.namespace().unwrap_or_default());
+    match backups.get_opt(&cached.name_any()).await? {
+        Some(backup) => advance(operator, &backup).await,
+        None => Ok(Action::await_change()),
+    }
+}
+
+/// Makes the next attempt, or cleans up after an EtcdBackup that has ended.
+async fn advance(operator: &Operator, backup: &EtcdBackup) -> Result<Action, Failed> {
     let conditions = backup.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
     if backup.metadata.deletion_timestamp.is_some() {
         return Ok(Action::await_change());
@@ -80,11 +96,13 @@ pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Actio
     {
         return release_volume(operator, backup, end).await;
     }
+
     let key = ObjectRef::new(&backup.spec.cluster).within(&backup.namespace().unwrap_or_default());
     let cluster = operator.caches.clusters.get(&key);
     if cluster.as_ref().is_some_and(|cluster| !ownership::manages(operator, cluster)) {
         return Ok(Action::requeue(LATER));
     }
+
     let state = match cluster {
         None => {
             State::Waits("NoCluster", format!("There is no readable EtcdCluster {}", backup.spec.cluster))
@@ -93,14 +111,14 @@ pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Actio
             let text = format!("{} has no backup. Next: set its spec.backup.url", backup.spec.cluster);
             State::Waits("NoArchive", text)
         }
-        Some(cluster) if backup.spec.kind == BackupKind::Proof => prove(operator, &cluster, backup).await?,
-        Some(cluster) => order(operator, &cluster, backup).await?,
+        Some(cluster) if backup.spec.kind == BackupKind::Proof => verify(operator, &cluster, backup).await?,
+        Some(cluster) => send_request(operator, &cluster, backup).await?,
     };
     report(operator, backup, &state).await?;
     Ok(match state {
-        State::Waits("Running", _) => Action::requeue(SOON),
-        State::Waits(..) => Action::requeue(LATER),
-        _ => Action::await_change(),
+        State::Running(_) => Action::requeue(SOON),
+        State::Waits(..) | State::Refused(_) => Action::requeue(LATER),
+        State::Done { .. } | State::Failed(_) => Action::await_change(),
     })
 }
 
@@ -155,25 +173,30 @@ async fn report(operator: &Operator, backup: &EtcdBackup, state: &State) -> Resu
 }
 
 /// Asks a member to create a restore point or a full backup.
-async fn order(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) -> Result<State, Failed> {
+async fn send_request(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    backup: &EtcdBackup,
+) -> Result<State, Failed> {
     let link = operator.remember(&cluster.uid().unwrap_or_default(), |memory| memory.link.clone());
     let Some(link) = link else {
         return Ok(State::Waits("NoMembers", "No member is reachable yet".to_owned()));
     };
+
     let was_tried = has_reason(backup, "Running");
     if !was_tried && !has_reason(backup, "Refused") {
         // Set the status to `Running` before sending the request. If a retry then finds that the restore point already
-        // exists, this status shows that an earlier attempt of this EtcdBackup created it.
-        report(operator, backup, &State::Waits("Running", "The request was sent to a member".to_owned()))
-            .await?;
+        // exists, this status shows that an earlier attempt may have created it. `Refused` is left as it is, because
+        // each change of the status triggers another attempt at once.
+        report(operator, backup, &State::Running("The request was sent to a member".to_owned())).await?;
     }
     Ok(match backup.spec.kind {
-        BackupKind::Full => copy(&link.client()).await,
-        _ => mark(&link.client(), &backup.name_any(), was_tried).await,
+        BackupKind::Full => create_full_backup(&link.client()).await,
+        _ => create_mark(&link.client(), &backup.name_any(), was_tried).await,
     })
 }
 
-async fn copy(client: &Client) -> State {
+async fn create_full_backup(client: &Client) -> State {
     // A full backup has no timeout, because its duration depends on the size of the database.
     match client.without_timeout().call(retcdpb::BackupNowRequest::default()).await {
         Ok(made) => State::Done {
@@ -181,16 +204,16 @@ async fn copy(client: &Client) -> State {
             message: format!("The full backup is stored as {}", made.object),
             object: Some(made.object),
         },
-        Err(error) => refused(&error),
+        Err(error) => state_after_error(&error),
     }
 }
 
-async fn mark(client: &Client, name: &str, was_tried: bool) -> State {
+async fn create_mark(client: &Client, name: &str, was_tried: bool) -> State {
     let request = retcdpb::BackupMarkRequest { name: name.to_owned() };
     let revision = match client.with_timeout(MARK_TIMEOUT).call(request).await {
         Ok(made) => made.revision,
         // The response to an earlier request was lost. Members do not tell when a restore point was created.
-        Err(error) if was_tried && error.to_string().contains(" already") => {
+        Err(error) if was_tried && error.to_string().contains(MARK_EXISTS) => {
             let message = format!(
                 "The restore point exists, but the response to an earlier request was lost. If the name {name} was \
                  used before, it is the older restore point. To return to it, create an EtcdRestore with `toMark: {name}`"
@@ -198,13 +221,13 @@ async fn mark(client: &Client, name: &str, was_tried: bool) -> State {
             return State::Done { revision: None, object: None, message };
         }
         // This must be final. After a retry that timed out, the old restore point would count as this one.
-        Err(error) if error.to_string().contains(" already") => {
+        Err(error) if error.to_string().contains(MARK_EXISTS) => {
             return State::Failed(format!(
                 "The archive already has a restore point named {name}, which may be older than this request. Next: \
                  create an EtcdBackup with another name"
             ));
         }
-        Err(error) => return refused(&error),
+        Err(error) => return state_after_error(&error),
     };
     State::Done {
         revision: Some(revision),
@@ -216,18 +239,18 @@ async fn mark(client: &Client, name: &str, was_tried: bool) -> State {
 }
 
 /// Classifies an error. If the request may still have taken effect, the backup stays `Running`.
-fn refused(error: &Error) -> State {
+fn state_after_error(error: &Error) -> State {
     let text = error.to_string();
-    let is_answer =
-        !matches!(error.code(), Some(Code::DeadlineExceeded | Code::Unavailable | Code::Cancelled));
-    if is_answer && !text.contains("nobody knows") {
-        return State::Waits("Refused", format!("The members refused the request: {text}"));
+    let is_unanswered =
+        matches!(error.code(), Some(Code::DeadlineExceeded | Code::Unavailable | Code::Cancelled));
+    if is_unanswered || text.contains(UPLOAD_UNCERTAIN) {
+        return State::Running(format!("The members have not answered yet: {text}"));
     }
-    State::Waits("Running", format!("The members have not answered yet: {text}"))
+    State::Refused(format!("The members refused the request: {text}"))
 }
 
 /// Runs a pod that verifies the archive on a temporary volume, and reports its result.
-async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) -> Result<State, Failed> {
+async fn verify(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) -> Result<State, Failed> {
     let pods: Api<Pod> = Api::namespaced(operator.client.clone(), &backup.namespace().unwrap_or_default());
     let name = proof_pod(backup);
     let Some(pod) = pods.get_opt(&name).await? else {
@@ -247,9 +270,9 @@ async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
         pod.metadata.owner_references = Some(owner.into_iter().collect());
         pod.spec.get_or_insert_default().restart_policy = Some("Never".to_owned());
         return match pods.create(&PostParams::default(), &pod).await.map_err(Failed::from) {
-            Ok(_) => Ok(State::Waits("Running", format!("The pod {name} is verifying the archive"))),
+            Ok(_) => Ok(State::Running(format!("The pod {name} is verifying the archive"))),
             Err(failed) if failed.is_refusal() => {
-                Ok(State::Waits("Refused", format!("The API server rejected the verification pod: {failed}")))
+                Ok(State::Refused(format!("The API server rejected the verification pod: {failed}")))
             }
             Err(failed) => Err(failed),
         };
@@ -258,7 +281,7 @@ async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
         let text = format!(
             "The pod {name} belongs to another object. Next: delete the pod if it is not removed automatically"
         );
-        return Ok(State::Waits("Running", text));
+        return Ok(State::Running(text));
     }
     Ok(match pod_status::state(&pod, Timestamp::now()) {
         PodState::Ended { trouble: None, .. } => State::Done {
@@ -274,9 +297,9 @@ async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
             State::Failed(text)
         }
         PodState::Down(Some(failure)) => {
-            State::Waits("Running", format!("The pod {name} is not running yet: {}", failure.text))
+            State::Running(format!("The pod {name} is not running yet: {}", failure.text))
         }
-        _ => State::Waits("Running", format!("The pod {name} is verifying the archive")),
+        _ => State::Running(format!("The pod {name} is verifying the archive")),
     })
 }
 
@@ -381,9 +404,9 @@ mod tests {
         let client =
             async |member: &FakeMember| Client::connect(Options::new([&member.url])).await.expect("a client");
         let reason = |state: State| state.finding().reason;
-        assert_eq!(reason(mark(&client(&late).await, "here", false).await), "Running");
-        assert_eq!(reason(mark(&client(&there).await, "here", false).await), "Failed");
-        assert_eq!(reason(mark(&client(&there).await, "here", true).await), "Done");
+        assert_eq!(reason(create_mark(&client(&late).await, "here", false).await), "Running");
+        assert_eq!(reason(create_mark(&client(&there).await, "here", false).await), "Failed");
+        assert_eq!(reason(create_mark(&client(&there).await, "here", true).await), "Done");
     }
 
     #[test]

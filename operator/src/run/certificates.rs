@@ -112,40 +112,53 @@ pub async fn prepare(operator: &Operator, cluster: &EtcdCluster) -> Result<Optio
         make_root_password(operator, cluster).await?;
     }
     let Some(tls) = &cluster.spec.tls else { return Ok(None) };
-    let synced = match read_source(operator, cluster, tls).await {
-        Ok((source, problem)) => sync_secrets(operator, cluster, &source, Members::default())
-            .await
-            .map(|_| (Some(source), problem)),
-        Err(missing) => Err(missing),
-    };
+
+    let synced = sync_from_source(operator, cluster, tls).await;
     let secret = names::member_secret(&cluster.name_any());
     let contents = read_own(operator, cluster, &secret).await?;
     let (source, problem) = match synced {
-        Ok(synced) => synced,
+        Ok((source, problem)) => (Some(source), problem),
+        // The members keep their certificates while the source is unusable.
         Err(Missing::Problem(problem)) if contents.is_some() => (None, Some(problem)),
         Err(missing) => return Err(missing),
     };
     let Some(contents) = contents else { return Ok(None) };
-    let part = |name: &str| contents.get(name).cloned().unwrap_or_default();
-    let (trust, shown) =
-        (Trust::read(&contents), Pair { certificate: part("tls.crt"), key: part("tls.key") });
-    let own = match &source {
+
+    let trust = Trust::read(&contents);
+    let root_certificate = match &source {
         Some(Source::Own(ca)) if trust.covers(&CaBundle::read(&ca.signer.certificate)) => {
             Some(operator_certificate(operator, cluster, ca)?)
         }
         _ => None,
     };
+    let part = |name: &str| contents.get(name).cloned().unwrap_or_default();
+    let member_certificate = Pair { certificate: part("tls.crt"), key: part("tls.key") };
+
     let trusted = trust.given.text();
     Ok(Some(Material {
         secret,
         trust: fingerprint(&[trusted.as_bytes()]),
         trusted,
-        is_root: own.is_some(),
+        is_root: root_certificate.is_some(),
         // If the operator has no client certificate of its own, it connects with the members' certificate, which
         // members always trust.
-        own: own.unwrap_or(shown),
+        own: root_certificate.unwrap_or(member_certificate),
         problem: problem.or_else(|| invalid_name(tls)),
     }))
+}
+
+/// Updates the Secrets, and returns the same as [`read_source`].
+async fn sync_from_source(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    tls: &Tls,
+) -> Result<(Source, Option<Problem>), Missing> {
+    let (source, problem) = read_source(operator, cluster, tls).await?;
+
+    // Nothing is known about the members here, so a rotation can only begin, by adding the new CA to the trusted ones.
+    // `advance` starts the later phases.
+    sync_secrets(operator, cluster, &source, Members { trust: false, show: false }).await?;
+    Ok((source, problem))
 }
 
 /// Returns the subject of the members' certificate. Invalid names are left out, because peers might reject it otherwise.
@@ -392,56 +405,58 @@ async fn sync_secrets(
 ) -> Result<bool, Missing> {
     let (name, namespace) = (cluster.name_any(), cluster.namespace().unwrap_or_default());
     let (now, wanted) = (SystemTime::now(), source.cas());
-    let member = names::member_secret(&name);
-    let old = read_own(operator, cluster, &member).await?;
-    let trust = match &old {
-        Some(old) => Trust::read(old).toward(&wanted, members),
+    let member_secret = names::member_secret(&name);
+    let member_contents = read_own(operator, cluster, &member_secret).await?;
+    let trust = match &member_contents {
+        Some(contents) => Trust::read(contents).toward(&wanted, members),
         None => Trust::new(wanted.clone()),
     };
+
     let host = names::host(&name, &namespace, "member");
-    let presented = old.as_ref().and_then(|old| old.get("tls.crt"));
+    let presented = member_contents.as_ref().and_then(|contents| contents.get("tls.crt"));
     let is_source_trusted = trust.covers(&wanted);
     // The signature is verified only during a rotation.
     let members_accept_theirs = presented.is_some_and(|certificate| {
         is_source_trusted || is_issued_by(certificate, &trust.given.text(), &host, now)
     });
+    let can_keep = |stored: &BTreeMap<String, String>, wanted_fingerprint: &String| {
+        let Some((certificate, key)) = stored.get("tls.crt").zip(stored.get("tls.key")) else { return false };
+
+        keeps_certificate(StoredCertificate {
+            key_matches: Pair { certificate: certificate.clone(), key: key.clone() }.key_matches(),
+            is_from_source: stored.get("made-from") == Some(wanted_fingerprint),
+            needs_renewal: source.needs_renewal(certificate, now),
+            is_source_trusted,
+            members_accept_theirs,
+        })
+    };
 
     let holders =
-        [(member, members_holder(operator, cluster)), (names::client_secret(&name), Holder::Clients)];
+        [(member_secret, members_holder(operator, cluster)), (names::client_secret(&name), Holder::Clients)];
+    let lifetime = operator.settings.certificate_lifetime;
     let mut changed = false;
     for (secret, holder) in holders {
-        let Some(mark) = source.certificate_fingerprint(&holder) else { continue };
-        let old = read_own(operator, cluster, &secret).await?;
-        let old = old.as_deref();
-        let kept = old.filter(|old| {
-            let Some((certificate, key)) = old.get("tls.crt").zip(old.get("tls.key")) else { return false };
+        let Some(wanted_fingerprint) = source.certificate_fingerprint(&holder) else { continue };
+        let stored = read_own(operator, cluster, &secret).await?;
 
-            keeps_certificate(StoredCertificate {
-                key_matches: Pair { certificate: certificate.clone(), key: key.clone() }.key_matches(),
-                is_from_source: old.get("made-from") == Some(&mark),
-                needs_renewal: source.needs_renewal(certificate, now),
-                is_source_trusted,
-                members_accept_theirs,
-            })
-        });
-        let mut data: BTreeMap<String, String> = match kept {
-            Some(old) => old.clone(),
-            None => {
-                let Some(pair) =
-                    source.issue_or_copy(&holder, now, operator.settings.certificate_lifetime)?
-                else {
-                    continue;
-                };
-                let parts = [("tls.crt", pair.certificate), ("tls.key", pair.key), ("made-from", mark)];
+        let mut data: BTreeMap<String, String> = match stored.as_deref() {
+            Some(stored) if can_keep(stored, &wanted_fingerprint) => stored.clone(),
+            _ => {
+                let Some(pair) = source.issue_or_copy(&holder, now, lifetime)? else { continue };
+                let parts =
+                    [("tls.crt", pair.certificate), ("tls.key", pair.key), ("made-from", wanted_fingerprint)];
                 parts.map(|(name, text)| (name.to_owned(), text)).into()
             }
         };
+
+        // Clients need only the CAs. The members' Secret also records the progress of a rotation.
         let is_for_members = matches!(holder, Holder::Members { .. });
         let parts = trust.data().into_iter().filter(|(name, _)| is_for_members || *name == "ca.crt");
         data.extend(parts.map(|(name, text)| (name.to_owned(), text)));
-        if old == Some(&data) {
+        if stored.as_deref() == Some(&data) {
             continue;
         }
+
         write(operator, cluster, (&secret, "kubernetes.io/tls", Then::Goes), data).await?;
         super::log::info(&super::log::name(cluster), &format!("wrote the certificates in {secret}"));
         changed = true;
@@ -470,12 +485,16 @@ pub async fn advance(
         generate_ca(operator, cluster).await?;
         return Ok(true);
     }
-    let (secret, wanted) = (names::member_secret(&cluster.name_any()), source.cas());
+
+    let secret = names::member_secret(&cluster.name_any());
     let Some(contents) = read_own(operator, cluster, &secret).await? else { return Ok(false) };
-    let trust = Trust::read(&contents);
-    if trust == Trust::new(wanted) || !has_spread(operator, cluster, &secret).await? {
+    let is_rotating = Trust::read(&contents) != Trust::new(source.cas());
+    if !is_rotating || !has_spread(operator, cluster, &secret).await? {
         return Ok(false);
     }
+
+    // In a settled cluster, all members have restarted with the current CAs, so they may get the new certificate. Once
+    // they all present it, the old CA is dropped.
     let holder = members_holder(operator, cluster);
     let is_from_source = contents.get("made-from") == source.certificate_fingerprint(&holder).as_ref();
     let certificate = contents.get("tls.crt").map(String::as_str).unwrap_or_default();

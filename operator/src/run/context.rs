@@ -103,6 +103,16 @@ pub struct Memory {
 }
 
 impl Memory {
+    /// Records the message of a warning event. Returns whether it differs from the previous one.
+    pub(super) fn record_warning(&mut self, message: &str) -> bool {
+        std::mem::replace(&mut self.told, message.to_owned()) != message
+    }
+
+    /// Records the log message about a refused step. Returns whether it differs from the previous one.
+    pub(super) fn record_not_yet(&mut self, message: &str) -> bool {
+        std::mem::replace(&mut self.not_yet, message.to_owned()) != message
+    }
+
     /// Records why etcd refused a step. `None` clears the record.
     pub fn record_refusal(&mut self, step: &'static str, refusal: Option<&str>) {
         let is_same =

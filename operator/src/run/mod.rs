@@ -67,7 +67,7 @@ const RETRY: Duration = Duration::from_secs(5);
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait before reconciling a cluster again if its namespace is being deleted. Such a namespace rejects new
 /// objects and will soon be gone.
-const REST: Duration = Duration::from_secs(10);
+const TERMINATING_NAMESPACE_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs the operator until it loses the Lease or `stop` becomes true.
 ///
@@ -139,7 +139,7 @@ async fn work(operator: Arc<Operator>) {
         let operator = operator.clone();
         async move {
             if let Err(controller::Error::ObjectNotFound(gone)) = result {
-                lose(&operator, &gone).await;
+                forget_cluster(&operator, &gone).await;
             }
         }
     });
@@ -147,7 +147,7 @@ async fn work(operator: Arc<Operator>) {
 }
 
 /// Cleans up after a cluster that was deleted or never existed.
-async fn lose(operator: &Operator, cluster: &ObjectRef<DynamicObject>) {
+async fn forget_cluster(operator: &Operator, cluster: &ObjectRef<DynamicObject>) {
     let namespace = cluster.namespace.as_deref().unwrap_or_default();
     operator.counters.lose(namespace, &cluster.name);
     operator.forget(cluster.extra.uid.as_deref().unwrap_or_default());
@@ -159,30 +159,33 @@ async fn lose(operator: &Operator, cluster: &ObjectRef<DynamicObject>) {
 /// Reconciles a cluster, unless its namespace is terminating or another installation manages it.
 async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Action, Failed> {
     let uid = cluster.uid().unwrap_or_default();
-    let rest = operator.remember(&uid, |memory| memory.rests_until);
-    if let Some(rest) = rest.and_then(|until| until.checked_duration_since(Instant::now())) {
-        return Ok(Action::requeue(rest));
+    let skipped_until = operator.remember(&uid, |memory| memory.rests_until);
+    if let Some(remaining) = skipped_until.and_then(|until| until.checked_duration_since(Instant::now())) {
+        return Ok(Action::requeue(remaining));
     }
+
     let result = within(Some(RECONCILE_TIMEOUT), async {
         match ownership::other(operator, cluster).await? {
             None => cluster::reconcile(operator, cluster).await,
             Some(other) => {
-                leave_to(operator, cluster, &other).await;
+                report_other_operator(operator, cluster, &other).await;
                 Ok(Action::requeue(ownership::GONE_AFTER / 4))
             }
         }
     });
     match result.await {
         Err(failed) if failed.is_namespace_leaving() => {
-            operator.remember(&uid, |memory| memory.rests_until = Some(Instant::now() + REST));
-            Ok(Action::requeue(REST))
+            operator.remember(&uid, |memory| {
+                memory.rests_until = Some(Instant::now() + TERMINATING_NAMESPACE_DELAY)
+            });
+            Ok(Action::requeue(TERMINATING_NAMESPACE_DELAY))
         }
         result => result,
     }
 }
 
 /// Reports once that another installation manages the cluster.
-async fn leave_to(operator: &Operator, cluster: &EtcdCluster, other: &str) {
+async fn report_other_operator(operator: &Operator, cluster: &EtcdCluster, other: &str) {
     let text = format!(
         "The operator with the lease {other} manages this cluster, so the operator with the lease {} ignores it. Next: remove one of \
          the two operators, or give each its own --namespace. If the managing operator is gone, this operator takes over within a minute. To force the takeover, run: kubectl \
@@ -191,7 +194,7 @@ async fn leave_to(operator: &Operator, cluster: &EtcdCluster, other: &str) {
         cluster.name_any()
     );
     let uid = cluster.uid().unwrap_or_default();
-    if operator.remember(&uid, |memory| std::mem::replace(&mut memory.told, text.clone()) != text) {
+    if operator.remember(&uid, |memory| memory.record_warning(&text)) {
         log::warn(&log::name(cluster), &text);
         operator.publish_event(cluster, true, "LookedAfterByOthers", &text).await;
     }
@@ -233,8 +236,9 @@ impl Failed {
         matches!(self.code(), 400..=408 | 410..=428) && !self.is_namespace_leaving()
     }
 
-    /// Returns whether the API server has certainly not created the object. An unreachable webhook causes the status 500.
-    fn is_rejection(&self) -> bool {
+    /// Returns whether a failed request has certainly not created its object. After a timeout or a server error it may
+    /// have, except for the status 500 that an unreachable webhook causes.
+    fn is_certainly_not_created(&self) -> bool {
         self.is_refusal() || (self.code() == 500 && self.to_string().contains("webhook"))
     }
 

@@ -540,19 +540,22 @@ fn volume(operator: &Operator, cluster: &EtcdCluster, volume: &PersistentVolumeC
     };
     let spec = volume.spec.as_ref();
     let requested = size(spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref())).unwrap_or(0);
-    let there = size(volume.status.as_ref().and_then(|status| status.capacity.as_ref()));
+    let provided = size(volume.status.as_ref().and_then(|status| status.capacity.as_ref()));
+    let capacity = provided.filter(|provided| *provided > 0).unwrap_or(requested);
+    let wanted = bytes(&cluster.spec.storage.size);
     let refusal = operator.remember(&cluster.uid().unwrap_or_default(), |memory| {
         memory.refused.get(&expansion(cluster, &volume.name_any())).map(|(_, reason)| reason.clone())
     });
-    let wanted = bytes(&cluster.spec.storage.size);
-    let capacity = there.filter(|there| *there > 0).unwrap_or(requested);
-    let grow = match refusal {
-        _ if is_waiting_for_wrong_volume(volume, cluster, requested != wanted) => Grow::Never,
-        _ if capacity >= wanted.max(requested) => Grow::Done,
-        // Kubernetes cannot withdraw an expansion altogether.
-        _ if requested == wanted || capacity >= wanted => Grow::UnderWay,
-        Some(reason) => Grow::Refused(reason),
-        None => Grow::Wanted,
+
+    let grow = if is_waiting_for_wrong_volume(volume, cluster, requested != wanted) {
+        Grow::Never
+    } else if capacity >= wanted.max(requested) {
+        Grow::Done
+    } else if requested == wanted || capacity >= wanted {
+        // In the second case the size was lowered again, but Kubernetes cannot withdraw an expansion altogether.
+        Grow::UnderWay
+    } else {
+        refusal.map_or(Grow::Wanted, Grow::Refused)
     };
     Volume::Here { uid, grow }
 }
@@ -599,9 +602,12 @@ fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod
         settings: settings::of_pod(pod),
         rejection: settings::rejection(pod),
     };
+
+    // The planner replaces a pod whose template differs from the desired one, and any suffix makes it differ.
     if credentials.are_outdated_in(cluster, pod, &seen) {
         seen.template += " with outdated credentials";
     }
+
     let may_start_empty = cluster.spec.restore.as_ref().is_some_and(|restore| restore.if_archive_has_data);
     if let PodState::Down(Some(failure)) | PodState::Ended { trouble: Some(failure), .. } = &mut seen.state
         && failure.kind == PodFailureKind::ArchiveEmpty
@@ -681,32 +687,7 @@ fn roster(
     responses: &Responses,
     members: &[Member],
 ) -> Roster {
-    let set = adoption(cluster).map(|adopt| adopt.stateful_set.as_str());
-    let (cluster, namespace) = (cluster.name_any(), cluster.namespace().unwrap_or_default());
-    let peers = list.members.iter().map(|peer| {
-        let urls = peer.peer_ur_ls.iter().filter_map(|url| url.split("://").nth(1));
-        let host = urls.map(|rest| rest.split(':').next().unwrap_or_default()).next().unwrap_or_default();
-        let label = host.split('.').next().unwrap_or_default();
-        let is_foreign = host != names::host(&cluster, &namespace, label);
-        let found = responses.answers.iter().map(|(pod, status)| (pod, answer(status)));
-        let found = found.into_iter().find(|(_, answer)| answer.id == peer.id);
-        let knows_leader = found.as_ref().is_some_and(|(_, answer)| answer.leader != 0);
-        // For a member that the operator did not create, use the name of the pod that answered with this member ID. The
-        // peer URL of such a member may not contain its pod name.
-        let name = found.map(|(pod, _)| pod.clone()).filter(|_| is_foreign);
-        let ordinal = set.zip(name.as_deref()).and_then(|(set, name)| names::number(set, name));
-        let name = name.unwrap_or_else(|| label.to_owned());
-        let pod = members.iter().find(|member| member.name == name).and_then(|member| member.pod.as_ref());
-        let is_ready = pod.is_some_and(|pod| pod.state == PodState::Running { ready: true });
-        Peer {
-            id: peer.id,
-            foreign: is_foreign,
-            place: ordinal,
-            learner: peer.is_learner,
-            serves: knows_leader && (is_ready || is_foreign || peer.is_learner),
-            name,
-        }
-    });
+    let peers = list.members.iter().map(|listed| peer(cluster, listed, responses, members));
     let statuses = || responses.answers.values();
     let downgrade = statuses().filter_map(|status| status.downgrade_info.as_ref()).find(|info| info.enabled);
     Roster {
@@ -716,6 +697,36 @@ fn roster(
         storage_minor: statuses().filter_map(|status| minor(&status.storage_version)).max(),
         downgrade: downgrade.and_then(|info| minor(&info.target_version)),
     }
+}
+
+/// Combines an entry of etcd's member list with that member's status and pod.
+fn peer(cluster: &EtcdCluster, listed: &pb::Member, responses: &Responses, members: &[Member]) -> Peer {
+    let address = listed.peer_ur_ls.iter().find_map(|url| url.split("://").nth(1)).unwrap_or_default();
+    let host = address.split(':').next().unwrap_or_default();
+    let first_label = host.split('.').next().unwrap_or_default();
+    let is_foreign =
+        host != names::host(&cluster.name_any(), &cluster.namespace().unwrap_or_default(), first_label);
+
+    let response = responses.answers.iter().find(|(_, status)| answer(status).id == listed.id);
+    let knows_leader = response.is_some_and(|(_, status)| status.leader != 0);
+
+    // The peer URL of a member that the operator did not create may not contain its pod name. So use the name of the pod
+    // that answered with this member ID.
+    let foreign_pod = match response {
+        Some((pod, _)) if is_foreign => Some(pod.as_str()),
+        _ => None,
+    };
+    let name = foreign_pod.unwrap_or(first_label).to_owned();
+    let ordinal =
+        adoption(cluster).zip(foreign_pod).and_then(|(adopt, pod)| names::number(&adopt.stateful_set, pod));
+
+    // Readiness counts only for the operator's own voters. `members` has no pod for a foreign member, and a learner
+    // may refuse the linearizable read of the readiness probe.
+    let pod = members.iter().find(|member| member.name == name).and_then(|member| member.pod.as_ref());
+    let is_ready = pod.is_some_and(|pod| pod.state == PodState::Running { ready: true });
+    let serves = knows_leader && (is_ready || is_foreign || listed.is_learner);
+
+    Peer { id: listed.id, foreign: is_foreign, place: ordinal, learner: listed.is_learner, serves, name }
 }
 
 /// Returns whether the cluster has continuous backup, which requires retcd members.

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateTerminated, ContainerStatus, Pod, PodCondition, PodStatus,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use serde_json::Value;
 
@@ -20,21 +21,20 @@ const YOUNG_SECONDS: i64 = 15;
 /// Pulling an image and attaching a volume normally take less time than this.
 const SLOW_SECONDS: i64 = 180;
 /// After a container has run for this long, its previous exit is ignored.
-const SOUND_SECONDS: i64 = 60;
+const STABLE_SECONDS: i64 = 60;
 
 /// A termination message of this length may be truncated: the kubelet keeps 2048 bytes, in whole characters.
-const LONGEST_END: usize = 2040;
+const TRUNCATED_MESSAGE_BYTES: usize = 2040;
 
 /// The exit codes of a container after SIGKILL, SIGTERM and a reboot of its node.
-const KILLED: [i32; 3] = [137, 143, 255];
+const KILLED_EXIT_CODES: [i32; 3] = [137, 143, 255];
 
-const NO_REASON: &str = "the container exited with code";
-const SLOW: &str = "the node has not started the pod yet: run `kubectl describe pod` to see why";
+const SLOW_START: &str = "the node has not started the pod yet: run `kubectl describe pod` to see why";
 /// The containers that the operator puts into pods.
-const CONTAINERS: [&str; 5] = ["restore", "raise", "password", "verify", "etcd"];
+const OWN_CONTAINERS: [&str; 5] = ["restore", "raise", "password", "verify", "etcd"];
 
 /// The reason codes of a member whose data does not fit that of its peers.
-const REFUSALS: [&str; 11] = [
+const REFUSAL_CODES: [&str; 11] = [
     "address-in-use",
     "cluster-running",
     "corruption-check",
@@ -49,7 +49,7 @@ const REFUSALS: [&str; 11] = [
 ];
 /// Parts of the errors which mean that a member's data is damaged or missing. They apply only to an exit without a reason
 /// code, as of upstream etcd and older retcd releases.
-const DATA: [&str; 11] = [
+const LOST_DATA_ERRORS: [&str; 11] = [
     "has already been bootstrapped",
     "the database is damaged",
     "database file is damaged",
@@ -63,87 +63,123 @@ const DATA: [&str; 11] = [
     "invalid database",
 ];
 /// Part of the error of a member that has found damage while running. Its data is lost only if its next start fails too.
-const REPAIRS: &str = "it then tries to repair itself";
+const REPAIRABLE_ERROR: &str = "it then tries to repair itself";
 /// Part of the error of a member whose volume was reverted. Its files are sound, and may hold the wanted data.
-const CATCHES_UP: &str = "it catches up from the next leader";
+const REVERTED_VOLUME_ERROR: &str = "it catches up from the next leader";
 /// Part of the error that a restore prints if its data directory is not empty. This happens if an earlier pod wrote the
 /// data and the operator did not see that pod complete.
-const FULL: &str = "not empty or could not be read";
+const DIRECTORY_NOT_EMPTY_ERROR: &str = "not empty or could not be read";
 /// The error of a member that has no data and no peers in `--initial-cluster`.
-const EMPTY: &str = "cannot fetch cluster info from peer urls";
-const NEWER: &str = "server version is lower than determined cluster version";
+const NO_PEERS_ERROR: &str = "cannot fetch cluster info from peer urls";
+/// The error of a member whose release is older than the cluster version.
+const NEWER_CLUSTER_ERROR: &str = "server version is lower than determined cluster version";
 /// The error with which resetting the root password fails if the restored data is from before authentication was set
 /// up.
-const NO_ROOT: &str = "there is no user root";
+const NO_ROOT_ERROR: &str = "there is no user root";
 
 pub fn state(pod: &Pod, now: Timestamp) -> PodState {
-    let since = |time: &Timestamp| now.as_second() - time.as_second();
     if let Some(deletion) = &pod.metadata.deletion_timestamp {
-        return PodState::Leaving { stuck: since(&deletion.0) > TERMINATION_TIMEOUT_SECONDS };
+        return PodState::Leaving { stuck: seconds_since(deletion, now) > TERMINATION_TIMEOUT_SECONDS };
     }
     let Some(status) = &pod.status else { return PodState::Down(None) };
-    let is_young =
-        pod.metadata.creation_timestamp.as_ref().is_some_and(|time| since(&time.0) < YOUNG_SECONDS);
+
     let run = run_of(pod.annotations().get(names::RUN).map_or("", String::as_str));
-    let is_slow = pod.metadata.creation_timestamp.as_ref().is_some_and(|time| since(&time.0) > SLOW_SECONDS);
-    // Webhooks may inject other containers before and after the operator's.
-    let all = || status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    let own_containers = || all().filter(|container| CONTAINERS.contains(&container.name.as_str()));
-    let container =
-        own_containers().find(|container| !is_done(container)).or_else(|| own_containers().next_back());
-    let last = container.and_then(|container| {
-        let end = last_end(container)?;
-        let failure = exit_failure(&end, run);
-        let is_failed_restore = container.name == "restore" && failure.kind == PodFailureKind::Crash;
-        Some(if is_failed_restore { PodFailure { kind: restore_failure(&end), ..failure } } else { failure })
-    });
-    let ended = |failure| PodState::Ended { trouble: failure, rested: !is_young };
-    // Treat a restore or verification pod as finished once the operator's own containers have completed. The pod's
-    // phase is not enough, because an injected sidecar may keep the pod running.
-    let is_finished =
-        own_containers().next_back().is_some_and(|last| last.name != "etcd") && own_containers().all(is_done);
-    match status.phase.as_deref() {
-        _ if is_finished => return ended(None),
-        Some("Succeeded") => return ended(None),
-        _ if run == Run::Restore && last.as_ref().is_some_and(|last| last.text.contains(NO_ROOT)) => {
-            return ended(None);
-        }
-        // The next pod repeats the copy or frees its space. The script limits the attempts.
-        _ if run == Run::Raise
-            && container.and_then(last_end).is_some_and(|end| KILLED.contains(&end.exit_code)) =>
-        {
-            return ended(last.map(|failure| PodFailure { kind: PodFailureKind::Schedule, ..failure }));
-        }
-        Some("Failed") => return ended(Some(last.unwrap_or_else(|| refused(status)))),
-        _ => {}
+    let age_seconds = pod.metadata.creation_timestamp.as_ref().map(|created| seconds_since(created, now));
+    let is_young = age_seconds.is_some_and(|age| age < YOUNG_SECONDS);
+    let is_slow = age_seconds.is_some_and(|age| age > SLOW_SECONDS);
+
+    if let Some(ended) = ended_state(status, run, is_young) {
+        return ended;
     }
-    let condition = |kind: &str| status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
-    let Some(container) = container else {
-        let unplaced = condition("PodScheduled").filter(|condition| condition.status == "False" && !is_young);
-        let text = unplaced.map(|condition| condition.message.clone().unwrap_or_default());
-        let text = text.or_else(|| is_slow.then(|| SLOW.to_owned()));
-        return PodState::Down(text.map(|text| PodFailure { kind: PodFailureKind::Schedule, text }));
+
+    let state = match current_container(status) {
+        Some(container) => container_state(status, container, run, now),
+        None if is_young => PodState::Down(None),
+        None => PodState::Down(scheduling_failure(status)),
     };
-    let ready = condition("Ready").is_some_and(|condition| condition.status == "True");
-    let running = container.state.as_ref().and_then(|state| state.running.as_ref());
-    let is_sound = running.is_some_and(|running| {
-        running.started_at.as_ref().is_some_and(|time| since(&time.0) > SOUND_SECONDS)
-    });
-    match last {
-        // Report the container's previous failure even if it has just been restarted and is not ready yet, because a
-        // crash-looping container usually fails again for the same reason. While the container runs, do not report a
-        // previous exit that has no known cause, such as a kill.
-        Some(failure)
-            if running.is_none() || (!ready && !is_sound && !failure.text.starts_with(NO_REASON)) =>
-        {
-            PodState::Down(Some(failure))
-        }
-        _ if running.is_some() => PodState::Running { ready },
-        _ => {
-            let slow = || PodFailure { kind: PodFailureKind::Schedule, text: SLOW.to_owned() };
-            PodState::Down(waiting(container).or_else(|| is_slow.then(slow)))
-        }
+    if is_slow && state == PodState::Down(None) {
+        let text = SLOW_START.to_owned();
+        return PodState::Down(Some(PodFailure { kind: PodFailureKind::Schedule, text }));
     }
+    state
+}
+
+/// Returns the state of a pod that has nothing left to run, or `None` if it has.
+fn ended_state(status: &PodStatus, run: Run, is_young: bool) -> Option<PodState> {
+    let ended = |failure| Some(PodState::Ended { trouble: failure, rested: !is_young });
+    let phase = status.phase.as_deref();
+    if phase == Some("Succeeded") || has_completed_job(status) {
+        return ended(None);
+    }
+
+    let container = current_container(status);
+    let failure = container.and_then(|container| last_failure(container, run));
+
+    // The data is restored, and has no root password that would need a reset.
+    if run == Run::Restore && failure.as_ref().is_some_and(|failure| failure.text.contains(NO_ROOT_ERROR)) {
+        return ended(None);
+    }
+
+    // The planner retries only a failure of the kind `Schedule`, as after an eviction. A killed copy needs another pod
+    // too, which repeats the copy or frees its space. The script limits the attempts.
+    let was_killed =
+        container.and_then(failed_exit).is_some_and(|end| KILLED_EXIT_CODES.contains(&end.exit_code));
+    if run == Run::Raise && was_killed {
+        return ended(failure.map(|failure| PodFailure { kind: PodFailureKind::Schedule, ..failure }));
+    }
+
+    if phase == Some("Failed") {
+        return ended(Some(failure.unwrap_or_else(|| kubelet_failure(status))));
+    }
+    None
+}
+
+/// Returns whether the operator's containers in a restore or verification pod have all succeeded. The pod's phase is
+/// not enough, because an injected sidecar may keep the pod running.
+fn has_completed_job(status: &PodStatus) -> bool {
+    let is_job = own_containers(status).next_back().is_some_and(|last| last.name != "etcd");
+    is_job && own_containers(status).all(has_succeeded)
+}
+
+/// Returns the state of a pod that has not ended, from its current container.
+fn container_state(status: &PodStatus, container: &ContainerStatus, run: Run, now: Timestamp) -> PodState {
+    let failure = last_failure(container, run);
+    let Some(running) = container.state.as_ref().and_then(|state| state.running.as_ref()) else {
+        return PodState::Down(failure.or_else(|| waiting_failure(container)));
+    };
+
+    let ready = condition(status, "Ready").is_some_and(|condition| condition.status == "True");
+    let is_stable =
+        running.started_at.as_ref().is_some_and(|start| seconds_since(start, now) > STABLE_SECONDS);
+    if ready || is_stable {
+        return PodState::Running { ready };
+    }
+
+    // The container has just started. If it is crash-looping, it usually fails again for the same reason, so keep
+    // reporting that. An exit without a known cause, such as a kill, says nothing about this attempt.
+    let has_known_cause =
+        failed_exit(container).is_some_and(|end| is_out_of_memory(&end) || exit_cause(&end, run).is_some());
+    if has_known_cause { PodState::Down(failure) } else { PodState::Running { ready: false } }
+}
+
+/// Returns the operator's containers in the order in which they run. Webhooks may inject others before and after them.
+fn own_containers(status: &PodStatus) -> impl DoubleEndedIterator<Item = &ContainerStatus> {
+    let all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    all.filter(|container| OWN_CONTAINERS.contains(&container.name.as_str()))
+}
+
+/// Returns the first of the operator's containers that has not succeeded, or else the last one.
+fn current_container(status: &PodStatus) -> Option<&ContainerStatus> {
+    let unfinished = own_containers(status).find(|container| !has_succeeded(container));
+    unfinished.or_else(|| own_containers(status).next_back())
+}
+
+fn condition<'a>(status: &'a PodStatus, kind: &str) -> Option<&'a PodCondition> {
+    status.conditions.iter().flatten().find(|condition| condition.type_ == kind)
+}
+
+fn seconds_since(time: &Time, now: Timestamp) -> i64 {
+    now.as_second() - time.0.as_second()
 }
 
 /// Returns whether the pod's node is unreachable: the containers were ready at its last report, but the pod is now
@@ -165,8 +201,8 @@ pub fn is_cut_off(pod: &Pod) -> bool {
 
 /// Returns whether the pod's restore container completed, whatever happened to the pod afterwards.
 pub fn has_fetched(pod: &Pod) -> bool {
-    let before = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
-    before.into_iter().any(|container| container.name == "restore" && is_done(container))
+    let mut containers = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
+    containers.any(|container| container.name == "restore" && has_succeeded(container))
 }
 
 /// Returns the period in which the pod's restore container has run so far.
@@ -180,19 +216,26 @@ pub fn download(pod: &Pod, now: Timestamp) -> Option<Range<Timestamp>> {
     }
 }
 
-fn is_done(container: &ContainerStatus) -> bool {
+fn has_succeeded(container: &ContainerStatus) -> bool {
     let terminated = container.state.as_ref().and_then(|state| state.terminated.as_ref());
     terminated.is_some_and(|end| end.exit_code == 0)
 }
 
+/// Returns the scheduler's reason for not assigning the pod to a node.
+fn scheduling_failure(status: &PodStatus) -> Option<PodFailure> {
+    let unscheduled = condition(status, "PodScheduled").filter(|condition| condition.status == "False")?;
+    Some(PodFailure { kind: PodFailureKind::Schedule, text: unscheduled.message.clone().unwrap_or_default() })
+}
+
 /// Returns the kubelet's reason for rejecting or evicting a pod.
-fn refused(status: &PodStatus) -> PodFailure {
+fn kubelet_failure(status: &PodStatus) -> PodFailure {
     let text = status.message.clone().or_else(|| status.reason.clone());
     let text = text.unwrap_or_else(|| "the kubelet terminated the pod".to_owned());
     PodFailure { kind: PodFailureKind::Schedule, text: shortened(&text) }
 }
 
-fn waiting(container: &ContainerStatus) -> Option<PodFailure> {
+/// Returns why the kubelet cannot start a container.
+fn waiting_failure(container: &ContainerStatus) -> Option<PodFailure> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.as_deref()?;
     let kind = match reason {
@@ -207,49 +250,106 @@ fn waiting(container: &ContainerStatus) -> Option<PodFailure> {
 }
 
 /// Returns the container's last termination, if it was a failure.
-fn last_end(container: &ContainerStatus) -> Option<ContainerStateTerminated> {
+fn failed_exit(container: &ContainerStatus) -> Option<ContainerStateTerminated> {
     let terminated = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
     let end = terminated(&container.state).or_else(|| terminated(&container.last_state))?;
     (end.exit_code != 0).then_some(end)
 }
 
+/// Describes the container's last termination, if it was a failure.
+fn last_failure(container: &ContainerStatus, run: Run) -> Option<PodFailure> {
+    let end = failed_exit(container)?;
+    let mut failure = exit_failure(&end, run);
+    if container.name == "restore" && failure.kind == PodFailureKind::Crash {
+        failure.kind = restore_failure_kind(&end);
+    }
+    Some(failure)
+}
+
 /// Classifies the failure of a container that has exited.
 fn exit_failure(end: &ContainerStateTerminated, run: Run) -> PodFailure {
-    if end.reason.as_deref() == Some("OOMKilled") {
+    if is_out_of_memory(end) {
         let text = "OOMKilled: it exceeded its memory limit".to_owned();
         return PodFailure { kind: PodFailureKind::Memory, text };
     }
-    let said = end.message.as_deref().unwrap_or_default();
-    let word = if run.is_job() { plain(said) } else { exit_cause(said) };
-    // Exit codes 137 and 143 mean SIGKILL and SIGTERM. The last output of a killed process does not explain its exit,
-    // so report only the code.
-    let Some(word) = word.filter(|_| !matches!(end.exit_code, 137 | 143)) else {
-        return PodFailure { kind: PodFailureKind::Crash, text: format!("{NO_REASON} {}", end.exit_code) };
+    let Some(cause) = exit_cause(end, run) else {
+        let text = format!("the container exited with code {}", end.exit_code);
+        return PodFailure { kind: PodFailureKind::Crash, text };
     };
-    let kind = match reason_code(said).as_deref() {
-        Some("disk-full") => PodFailureKind::DiskFull,
-        _ if word.to_lowercase().contains("no space left on device") => PodFailureKind::DiskFull,
-        _ if run == Run::Restore && word.contains(FULL) => PodFailureKind::Data,
-        _ if run.is_job() => PodFailureKind::Crash,
-        Some("damaged" | "emptied") => PodFailureKind::Data,
-        Some(code) if REFUSALS.contains(&code) => PodFailureKind::Refused,
+
+    let code = reason_code(end.message.as_deref().unwrap_or_default());
+    let is_disk_full =
+        code.as_deref() == Some("disk-full") || cause.to_lowercase().contains("no space left on device");
+    let kind = if is_disk_full {
+        PodFailureKind::DiskFull
+    } else if run.is_job() {
+        job_failure_kind(&cause, run)
+    } else if let Some(code) = code {
+        kind_from_reason_code(&code, &cause, run)
+    } else {
+        kind_from_text(&cause, run)
+    };
+    PodFailure { kind, text: shortened(&cause) }
+}
+
+fn is_out_of_memory(end: &ContainerStateTerminated) -> bool {
+    end.reason.as_deref() == Some("OOMKilled")
+}
+
+/// Returns the error with which a container has exited, if its output shows one.
+fn exit_cause(end: &ContainerStateTerminated, run: Run) -> Option<String> {
+    // These codes mean SIGKILL and SIGTERM. The last output of a killed process does not explain its exit.
+    if matches!(end.exit_code, 137 | 143) {
+        return None;
+    }
+
+    let output = end.message.as_deref().unwrap_or_default();
+    if run.is_job() { tool_error(output) } else { member_error(output) }
+}
+
+fn job_failure_kind(cause: &str, run: Run) -> PodFailureKind {
+    let has_earlier_data = run == Run::Restore && cause.contains(DIRECTORY_NOT_EMPTY_ERROR);
+    if has_earlier_data { PodFailureKind::Data } else { PodFailureKind::Crash }
+}
+
+/// Classifies the exit of a member that has logged a reason code.
+fn kind_from_reason_code(code: &str, cause: &str, run: Run) -> PodFailureKind {
+    match code {
+        "damaged" | "emptied" => PodFailureKind::Data,
+        code if REFUSAL_CODES.contains(&code) => PodFailureKind::Refused,
         // The codes for these two errors also cover other causes.
-        _ if word.contains(NEWER) => PodFailureKind::Newer,
-        Some("join-failed") | None if run == Run::Member && word.contains(EMPTY) => PodFailureKind::Data,
-        None if word.contains(REPAIRS) || word.contains(CATCHES_UP) => PodFailureKind::Crash,
-        None if DATA.iter().any(|text| word.contains(text)) => PodFailureKind::Data,
+        _ if cause.contains(NEWER_CLUSTER_ERROR) => PodFailureKind::Newer,
+        "join-failed" if has_empty_volume(cause, run) => PodFailureKind::Data,
         _ => PodFailureKind::Crash,
-    };
-    PodFailure { kind, text: shortened(&word) }
+    }
+}
+
+/// Classifies the exit of a member without reason codes: upstream etcd, or an older retcd release.
+fn kind_from_text(cause: &str, run: Run) -> PodFailureKind {
+    if cause.contains(NEWER_CLUSTER_ERROR) {
+        return PodFailureKind::Newer;
+    }
+
+    let reports_lost_data = LOST_DATA_ERRORS.iter().any(|text| cause.contains(text));
+    let may_recover = cause.contains(REPAIRABLE_ERROR) || cause.contains(REVERTED_VOLUME_ERROR);
+    if has_empty_volume(cause, run) || (reports_lost_data && !may_recover) {
+        return PodFailureKind::Data;
+    }
+    PodFailureKind::Crash
+}
+
+/// Returns whether a member that should have data has tried to join, which it does only on an empty volume.
+fn has_empty_volume(cause: &str, run: Run) -> bool {
+    run == Run::Member && cause.contains(NO_PEERS_ERROR)
 }
 
 /// Returns the reason code in the record with which a member has exited.
-fn reason_code(said: &str) -> Option<String> {
-    Some(exit_record(said)?["reason-code"].as_str()?.to_owned())
+fn reason_code(output: &str) -> Option<String> {
+    Some(exit_record(output)?["reason-code"].as_str()?.to_owned())
 }
 
-fn exit_record(said: &str) -> Option<Value> {
-    let mut records = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+fn exit_record(output: &str) -> Option<Value> {
+    let mut records = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     records.rfind(|record| {
         matches!(record["level"].as_str(), Some("fatal" | "panic"))
             || record["msg"] == "failed to verify flags"
@@ -260,14 +360,18 @@ fn exit_record(said: &str) -> Option<Value> {
 /// Classifies a failed restore by the JSON line that `etcdutl backup restore` prints last. Only the end of that line is
 /// matched, because the kubelet may have truncated its start. Older releases and killed processes do not print the
 /// line.
-fn restore_failure(end: &ContainerStateTerminated) -> PodFailureKind {
-    let said = end.message.as_deref().unwrap_or_default();
-    let is =
-        |class: &str| said.lines().any(|line| line.trim_end().ends_with(&format!(r#""class":"{class}"}}"#)));
-    match () {
-        () if is("permanent") => PodFailureKind::RestoreRejected,
-        () if is("empty") => PodFailureKind::ArchiveEmpty,
-        () => PodFailureKind::RestoreInterrupted,
+fn restore_failure_kind(end: &ContainerStateTerminated) -> PodFailureKind {
+    let output = end.message.as_deref().unwrap_or_default();
+    let has_class = |class: &str| {
+        output.lines().any(|line| line.trim_end().ends_with(&format!(r#""class":"{class}"}}"#)))
+    };
+
+    if has_class("permanent") {
+        PodFailureKind::RestoreRejected
+    } else if has_class("empty") {
+        PodFailureKind::ArchiveEmpty
+    } else {
+        PodFailureKind::RestoreInterrupted
     }
 }
 
@@ -276,24 +380,26 @@ fn restore_failure(end: &ContainerStateTerminated) -> PodFailureKind {
 ///
 /// Other log records are never used. They may contain keys, and the result goes into a condition, which more people can
 /// read than the pod's log.
-fn exit_cause(said: &str) -> Option<String> {
+fn member_error(output: &str) -> Option<String> {
     // The kubelet keeps the end of the output, so the first line may be incomplete.
-    let said = if said.len() < LONGEST_END { said } else { said.split_once('\n')?.1 };
-    if let Some(record) = exit_record(said) {
+    let output = if output.len() < TRUNCATED_MESSAGE_BYTES { output } else { output.split_once('\n')?.1 };
+    if let Some(record) = exit_record(output) {
         let parts = ["msg", "error"].into_iter().filter_map(|name| record[name].as_str());
         return Some(parts.collect::<Vec<_>>().join(": "));
     }
-    let plain = || said.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('{'));
+
+    let plain = || output.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('{'));
     // A Rust panic prints its location first, and its message on the next line.
     let rust_panic = plain().skip_while(|line| !line.contains(" panicked at ")).nth(1);
-    let has_places = plain().any(|line| line.starts_with('\t'));
-    let first = plain().find(|line| line.starts_with("panic: ") || !has_places);
+    // Beside a Go stack trace, only the line with the panic is a cause.
+    let has_go_stack_trace = plain().any(|line| line.starts_with('\t'));
+    let first = plain().find(|line| line.starts_with("panic: ") || !has_go_stack_trace);
     rust_panic.or(first).map(|line| line.trim().to_owned())
 }
 
 /// Returns a tool's plain output as one line, without its JSON log records.
-fn plain(said: &str) -> Option<String> {
-    let lines: Vec<_> = said.lines().map(str::trim).filter(|line| !line.starts_with('{')).collect();
+fn tool_error(output: &str) -> Option<String> {
+    let lines: Vec<_> = output.lines().map(str::trim).filter(|line| !line.starts_with('{')).collect();
     Some(lines.join(" ")).filter(|text| !text.trim().is_empty())
 }
 
@@ -367,9 +473,10 @@ mod tests {
 
     #[test]
     fn a_member_that_may_repair_itself_has_not_lost_its_data() {
-        let said = "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
+        let output =
+            "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
         let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself","exit-status":1}"#;
-        check(ended("Error", record), &down(PodFailureKind::Crash, said));
+        check(ended("Error", record), &down(PodFailureKind::Crash, output));
     }
 
     #[test]
@@ -402,7 +509,7 @@ mod tests {
     /// The condition must show the error, and not the usage text that follows it.
     #[test]
     fn the_cause_is_reported_without_usage_text_or_stack_trace() {
-        let check = |said: &str, kind, text| check(ended("Error", said), &down(kind, text));
+        let check = |output: &str, kind, text| check(ended("Error", output), &down(kind, text));
         let usage = "flag provided but not defined: -x\nUsage:\n\n  etcd [flags]\n    Run a member.\n";
         check(usage, PodFailureKind::Crash, "flag provided but not defined: -x");
         let rust_panic = "thread 'main' panicked at src/a.rs:1:2:\nchecksum mismatch\nnote: run with\n";
@@ -413,8 +520,8 @@ mod tests {
         check(refusal, PodFailureKind::Crash, "refused to start: weak key");
         let places = "\ngoroutine 1 [running]:\nzap.Panic(0x2)\n\t/zap/logger.go:285 +0x4b\n";
         let panic = r#"{"level":"panic","msg":"failed to open database","error":"invalid database"}"#;
-        let said = format!("{panic}\npanic: failed to open database\n{places}");
-        check(&said, PodFailureKind::Data, "failed to open database: invalid database");
+        let output = format!("{panic}\npanic: failed to open database\n{places}");
+        check(&output, PodFailureKind::Data, "failed to open database: invalid database");
         check(places, PodFailureKind::Crash, "the container exited with code 1");
         let cut = format!("{}\"}}\n{flags}", "x".repeat(2000));
         check(&cut, PodFailureKind::Crash, "failed to verify flags: too short");
@@ -422,8 +529,8 @@ mod tests {
 
     #[test]
     fn earlier_log_records_and_exits_do_not_mark_data_as_lost() {
-        let said = "{\"level\":\"warn\",\"msg\":\"checksum mismatch\"}\n{\"level\":\"fatal\",\"msg\":\"address in use\"}";
-        check(ended("Error", said), &down(PodFailureKind::Crash, "address in use"));
+        let output = "{\"level\":\"warn\",\"msg\":\"checksum mismatch\"}\n{\"level\":\"fatal\",\"msg\":\"address in use\"}";
+        check(ended("Error", output), &down(PodFailureKind::Crash, "address in use"));
         let mut killed = ended("Error", "checksum mismatch");
         killed["containerStatuses"][0]["lastState"]["terminated"]["exitCode"] = json!(137);
         check(killed, &down(PodFailureKind::Crash, "the container exited with code 137"));

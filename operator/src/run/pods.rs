@@ -9,7 +9,7 @@ use super::act::{Outcome, StepContext};
 use super::observe::{common, is_of};
 use super::secrets::Missing;
 use super::{Failed, accounts, credentials, restore, settings};
-use crate::api::{EtcdMember, Program, Release, Settings, Start, names};
+use crate::api::{EtcdMember, Program, Release, Restore, Settings, Start, names};
 use crate::objects::credentials::ArchiveSecret;
 use crate::objects::job::{self, Archive};
 use crate::objects::pod::{DATA_DIR, Own};
@@ -23,6 +23,11 @@ use crate::plan::{Member, Run, raise_template};
 const QUOTA_LAG_SECONDS: u32 = 5;
 
 impl StepContext<'_> {
+    /// Executes `Step::CreatePod`. `voter` gives the pod the label by which the clients' Service selects it. With
+    /// `as_before`, the pod gets the settings with which the member has served, instead of those in the spec.
+    ///
+    /// If an input of the pod is missing, nothing is created and the step counts as done. The planner asks only for pods
+    /// whose inputs it has seen, and decides again after the next observation.
     pub(super) async fn create_pod(
         &self,
         name: &str,
@@ -37,24 +42,34 @@ impl StepContext<'_> {
             return Ok(Outcome::Done);
         };
         if run == Run::Restore {
-            return self.fill(record, release).await;
+            return self.create_restore_pod(record, release).await;
         }
         if run == Run::Raise {
-            let image =
-                if release.program == Program::Retcd { &release.image } else { &world.wanted.images.retcd };
-            let template =
-                raise_template(&common(self.cluster, release, self.material).template(), record.spec.epoch);
-            return self.create(&promotion::pod(self.cluster, record, image, template), is_of).await;
+            return self.create_raise_pod(record, release).await;
         }
 
         let settings = for_pod(world, member, as_before);
         let mut pod = self.member_pod(record, &settings, run, voter).await?;
-        match self.seen.constraints.fallback_cause(world, member) {
-            Some(rejection) => settings::record_rejection(&mut pod, rejection),
-            None if member.voted && !member.is_overdue() => self.await_quota(&pod).await,
-            None => {}
+        if let Some(rejection) = self.seen.constraints.fallback_cause(world, member) {
+            settings::record_rejection(&mut pod, rejection);
+        } else if member.voted && !member.is_overdue() {
+            // The member is restarting, so a quota may still count its previous pod.
+            self.await_quota(&pod).await;
         }
-        self.start(member, &pod, settings.release.clone()).await
+        self.create_member_pod(member, &pod, settings.release.clone()).await
+    }
+
+    /// Creates the pod that raises the revision of a promoted member. It needs retcd's tools, even for upstream etcd.
+    async fn create_raise_pod(&self, record: &EtcdMember, release: &Release) -> Result<Outcome, Missing> {
+        let image = if release.program == Program::Retcd {
+            &release.image
+        } else {
+            &self.seen.world.wanted.images.retcd
+        };
+        let member_template = common(self.cluster, release, self.material).template();
+        let template = raise_template(&member_template, record.spec.epoch);
+
+        self.create(&promotion::pod(self.cluster, record, image, template), is_of).await
     }
 
     /// Gives the quota controller time to notice that the member's previous pod is gone.
@@ -67,20 +82,27 @@ impl StepContext<'_> {
         }
     }
 
-    /// Creates a member's pod. Its PVC names a release before that can touch the data, but never one that was rejected.
-    async fn start(&self, member: &Member, pod: &Pod, release: Release) -> Result<Outcome, Missing> {
+    /// Creates a member's pod, and records its release in the PVC's annotation. The annotation is written first, because
+    /// the release may change the data as soon as the pod exists. It is reverted if the API server rejects the pod.
+    async fn create_member_pod(
+        &self,
+        member: &Member,
+        pod: &Pod,
+        release: Release,
+    ) -> Result<Outcome, Missing> {
         if member.release.as_ref() == Some(&release) {
             return self.create(pod, is_of).await;
         }
 
-        // This spares the PVC two writes at each attempt, which would cause the next attempt at once.
+        // Detect a rejection before writing to the PVC. Writing and reverting the annotation would trigger another
+        // reconcile at once, so a pod that keeps being rejected would cause a busy loop.
         self.dry_run(pod).await?;
         self.update_volume_record(&member.name, |memo| memo.release = Some(release)).await?;
 
         let created = self.create(pod, is_of).await;
-        if member.release.is_some()
-            && matches!(&created, Err(Missing::Failed(failed)) if failed.is_rejection())
-        {
+        let was_rejected =
+            matches!(&created, Err(Missing::Failed(failed)) if failed.is_certainly_not_created());
+        if was_rejected && member.release.is_some() {
             let volume = self.api::<PersistentVolumeClaim>().get(&member.name).await?;
             self.annotate_volume(&volume, None, |memo| memo.release.clone_from(&member.release)).await?;
         }
@@ -101,7 +123,11 @@ impl StepContext<'_> {
         voter: bool,
     ) -> Result<Pod, Failed> {
         let cluster = &settings.applied(self.cluster);
-        let epoch = record.spec.data_epoch.unwrap_or(record.spec.epoch);
+        // If spec.auth was removed since, a promoted member's data must not bring back the operator's users.
+        let data_epoch = record.spec.data_epoch.unwrap_or(record.spec.epoch);
+        let has_managed_users = run == Run::Alone
+            && accounts::may_have_managed_users(self.operator, self.cluster, data_epoch).await?;
+
         let own = Own {
             name: &record.name_any(),
             begins: run == Run::First && record.spec.start == Start::New && !self.seen.world.is_born(),
@@ -109,19 +135,20 @@ impl StepContext<'_> {
             directory: record.spec.directory.as_deref().unwrap_or(DATA_DIR),
             run,
             voter,
-            had_users: run == Run::Alone
-                && accounts::may_have_managed_users(self.operator, self.cluster, epoch).await?,
+            had_users: has_managed_users,
         };
         let mut pod = common(cluster, &settings.release, self.material).pod(&own);
         pod.annotations_mut().insert(names::SETTINGS.to_owned(), settings::encode(settings));
 
-        // Read the Secret again, because a pod that is created with the previous settings may use a different Secret
-        // than the current spec.
-        let archive = Archive::of(cluster, None).filter(|_| settings.release.program == Program::Retcd);
-        if let Some((archive, secret)) =
-            archive.zip(credentials::read(self.operator, cluster, archive, false).await?)
+        // Upstream etcd has no continuous backup, and needs no credentials.
+        if settings.release.program == Program::Retcd
+            && let Some(archive) = Archive::of(cluster, None)
         {
-            secret.apply(&mut pod, archive.url);
+            // Read the Secret again, because the previous settings may name another one than the current spec.
+            let decrypts = false;
+            if let Some(secret) = credentials::read(self.operator, cluster, Some(archive), decrypts).await? {
+                secret.apply(&mut pod, archive.url);
+            }
         }
         Ok(pod)
     }
@@ -150,35 +177,51 @@ impl StepContext<'_> {
     }
 
     /// Creates the pod that restores an archive onto the member's volume.
-    async fn fill(&self, record: &EtcdMember, release: &Release) -> Result<Outcome, Missing> {
+    async fn create_restore_pod(&self, record: &EtcdMember, release: &Release) -> Result<Outcome, Missing> {
         let Some(point) = restore::point(self.cluster, self.objects, self.seen.world.epoch()) else {
             return Ok(Outcome::Done);
         };
         let Some(archive) = Archive::of(self.cluster, Some(&point)) else { return Ok(Outcome::Done) };
         let secret = self.seen.credentials.restore.as_ref();
         let archive = Archive { has_identity: secret.is_some_and(ArchiveSecret::has_identity), ..archive };
+
         let uid = self.cluster.uid().unwrap_or_default();
         let has_old_tools = self.operator.remember(&uid, |memory| memory.has_old_tools);
         let tools = job::Tools::of(self.cluster, &self.operator.settings.images, has_old_tools);
+
         // Record retcd as the PVC's release. If a re-created cluster later resumes from this PVC, it must open the
         // restored data with retcd.
-        let (program, version) = (Program::Retcd, release.version.clone());
-        let release = Release { program, version, image: tools.image.to_owned() };
+        let release = Release {
+            program: Program::Retcd,
+            version: release.version.clone(),
+            image: tools.image.to_owned(),
+        };
         self.update_volume_record(&record.name_any(), |memo| memo.release = Some(release)).await?;
 
-        // The cluster's own archive may be from any epoch. Another archive holds no users of this cluster.
-        let had_users = job::is_own_archive(self.cluster, &point)
-            && self.seen.world.epoch() > 0
-            && accounts::may_have_managed_users(self.operator, self.cluster, 0).await?;
-        let mut pod = job::restore(self.cluster, record, &point, archive, tools, had_users);
+        let has_managed_users = self.may_restore_managed_users(&point).await?;
+        let mut pod = job::restore(self.cluster, record, &point, archive, tools, has_managed_users);
         if let Some(secret) = secret {
             secret.apply(&mut pod, archive.url);
         }
-        let filled = self.volume(&record.name_any()).and_then(|volume| VolumeRecord::of(volume)?.filled);
-        if filled.is_some() && filled == job::order(&pod) {
+
+        let restored_target =
+            self.volume(&record.name_any()).and_then(|volume| VolumeRecord::of(volume)?.filled);
+        if restored_target.is_some() && restored_target == job::order(&pod) {
             // An earlier pod has already restored the data, so skip the restore container and only set the password.
             pod.spec.get_or_insert_default().init_containers = None;
         }
         self.create(&pod, is_of).await
+    }
+
+    /// Returns whether the restored data may contain users that the operator created for this cluster.
+    async fn may_restore_managed_users(&self, point: &Restore) -> Result<bool, Failed> {
+        let is_new_cluster = self.seen.world.epoch() == 0;
+        if is_new_cluster || !job::is_own_archive(self.cluster, point) {
+            return Ok(false);
+        }
+
+        // The recovery target may lie in any epoch, so assume the earliest.
+        let earliest_epoch = 0;
+        accounts::may_have_managed_users(self.operator, self.cluster, earliest_epoch).await
     }
 }

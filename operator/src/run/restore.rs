@@ -36,7 +36,7 @@ const OLD_WHILE_SERVING_SECONDS: i64 = 600;
 /// re-applied manifests, and is not run.
 const TOGETHER_SECONDS: i64 = 15;
 /// The number of completed restores that the cluster's status remembers.
-const KNOWN: usize = 50;
+const MAX_RECORDED_RESTORES: usize = 50;
 const COMPLETE: &str = "Complete";
 
 /// Returns whether the restore names a member or has an archive.
@@ -48,15 +48,17 @@ fn seconds(time: Option<&Time>) -> i64 {
     time.map_or(0, |time| time.0.as_second())
 }
 
-fn is_old(restore: &EtcdRestore) -> bool {
-    Timestamp::now().as_second() - seconds(restore.creation_timestamp().as_ref()) > OLD_SECONDS
+/// Returns the creation time in seconds since 1970.
+fn created_at(object: &impl kube::Resource) -> i64 {
+    seconds(object.creation_timestamp().as_ref())
 }
 
 /// Returns whether a restore has waited too long for its download to begin, or for the operator to use the result.
 fn has_expired(cluster: &EtcdCluster, objects: &Objects, restore: &EtcdRestore) -> bool {
     let is_serving = status::reason(cluster, "Available") == Some("Serving");
     let limit = if is_serving { OLD_WHILE_SERVING_SECONDS } else { OLD_SECONDS };
-    let (created, now) = (seconds(restore.creation_timestamp().as_ref()), Timestamp::now());
+    let created = created_at(restore);
+    let now = Timestamp::now();
 
     let mut members =
         objects.members.iter().filter(|member| member.spec.restore == restore.uid() && !member.spec.leaving);
@@ -74,9 +76,8 @@ fn has_expired(cluster: &EtcdCluster, objects: &Objects, restore: &EtcdRestore) 
 ///
 /// - A restore with the same name has already completed.
 /// - The restore was created together with its cluster, whose new status lists no earlier restores.
-fn was_done(cluster: &EtcdCluster, restore: &EtcdRestore) -> bool {
-    let made = |time: Option<Time>| seconds(time.as_ref());
-    if made(restore.creation_timestamp()) < made(cluster.creation_timestamp()) + TOGETHER_SECONDS {
+fn is_reapplied(cluster: &EtcdCluster, restore: &EtcdRestore) -> bool {
+    if created_at(restore) < created_at(cluster) + TOGETHER_SECONDS {
         return true;
     }
     let (name, uid) = (restore.name_any(), restore.uid().unwrap_or_default());
@@ -86,10 +87,10 @@ fn was_done(cluster: &EtcdCluster, restore: &EtcdRestore) -> bool {
 
 /// Returns the restore to execute now.
 pub fn current<'a>(cluster: &EtcdCluster, restores: &'a [Arc<EtcdRestore>]) -> Option<&'a EtcdRestore> {
-    let is_one = |restore: &EtcdRestore| {
-        restore.is_open() && has_source(cluster, restore) && !was_done(cluster, restore)
+    let is_runnable = |restore: &EtcdRestore| {
+        restore.is_open() && has_source(cluster, restore) && !is_reapplied(cluster, restore)
     };
-    let open = restores.iter().filter(|restore| is_one(restore));
+    let open = restores.iter().filter(|restore| is_runnable(restore));
     let age =
         |restore: &&Arc<EtcdRestore>| (restore.creation_timestamp().map(|time| time.0), restore.name_any());
     open.min_by_key(age).map(|restore| &**restore)
@@ -98,14 +99,16 @@ pub fn current<'a>(cluster: &EtcdCluster, restores: &'a [Arc<EtcdRestore>]) -> O
 pub fn order(cluster: &EtcdCluster, objects: &Objects) -> Option<RestoreRequest> {
     let restores = &objects.restores;
     let restore = current(cluster, restores)?;
-    let silence = silence(restore);
-    let waited = silence.map_or(0, |silence| seconds(Some(&silence.until)) - seconds(Some(&silence.from)));
+    let waited = no_quorum_period(restore)
+        .map_or(0, |period| seconds(Some(&period.until)) - seconds(Some(&period.from)));
     let source = match &restore.spec.member {
         Some(name) => Source::Member { name: name.clone(), has_waited: waited >= QUORUM_TIMEOUT_SECONDS },
         None => Source::Archive,
     };
-    let made = |restore: &EtcdRestore| seconds(restore.creation_timestamp().as_ref());
-    let is_later = |other: &Arc<EtcdRestore>| other.is_open() && made(other) - made(restore) > LATER_SECONDS;
+    let is_later = |other: &Arc<EtcdRestore>| {
+        other.is_open() && created_at(&**other) - created_at(restore) > LATER_SECONDS
+    };
+
     Some(RestoreRequest {
         id: restore.uid().unwrap_or_default(),
         source,
@@ -119,19 +122,26 @@ pub fn order(cluster: &EtcdCluster, objects: &Objects) -> Option<RestoreRequest>
 /// supersede the current one.
 fn is_down(cluster: &EtcdCluster) -> bool {
     let now = Timestamp::now().as_second();
-    let is_it = |condition: &Condition| {
+    let is_long_outage = |condition: &Condition| {
         let since = now - seconds(Some(&condition.last_transition_time));
         condition.type_ == "Available" && condition.status == "False" && since > DOWN_SECONDS
     };
-    cluster.status.iter().flat_map(|status| &status.conditions).any(is_it)
+    cluster.status.iter().flat_map(|status| &status.conditions).any(is_long_outage)
 }
 
 /// Returns the period during which the cluster has had no quorum, as recorded in the restore's status. Returns `None`
 /// if the last observation is `GAP_SECONDS` old or older, because the quorum may have returned in between.
-fn silence(restore: &EtcdRestore) -> Option<NoQuorumPeriod> {
-    let silence = restore.status.as_ref()?.without_majority.clone()?;
-    let gap = Timestamp::now().as_second() - seconds(Some(&silence.until));
-    (0..GAP_SECONDS).contains(&gap).then_some(silence)
+fn no_quorum_period(restore: &EtcdRestore) -> Option<NoQuorumPeriod> {
+    let period = restore.status.as_ref()?.without_majority.clone()?;
+    let gap = Timestamp::now().as_second() - seconds(Some(&period.until));
+    (0..GAP_SECONDS).contains(&gap).then_some(period)
+}
+
+/// Extends the recorded period without a quorum, or begins a new one.
+fn no_quorum_period_until_now(restore: &EtcdRestore) -> NoQuorumPeriod {
+    let until = status::now();
+    let from = no_quorum_period(restore).map_or_else(|| until.clone(), |period| period.from);
+    NoQuorumPeriod { from, until }
 }
 
 /// Returns the archive and recovery target of the current restore.
@@ -150,64 +160,83 @@ pub async fn report(
     world: &World,
 ) -> Result<(), Failed> {
     let current = current(cluster, restores);
-    let name = cluster.name_any();
+    let is_running_without_quorum =
+        !cluster.spec.paused && world.wanted.size > 0 && world.is_without_quorum();
+
     for restore in restores.iter().filter(|restore| restore.is_open()) {
+        let earlier = current.filter(|current| current.uid() != restore.uid());
+        let finding = progress(cluster, restore, earlier, world);
+
+        // A promotion waits until the quorum has been missing for a while.
         let is_current = current.is_some_and(|current| current.uid() == restore.uid());
-        let would_roll_back = restore.spec.member.is_none() && !world.is_without_quorum();
-        let (reason, message) = match current {
-            _ if was_done(cluster, restore) => (
-                "Failed",
-                format!(
-                    "{} is skipped, because it looks like a re-applied manifest: either it was created together \
-                     with its cluster, or another EtcdRestore with the same name has already run. Next: create an \
-                     EtcdRestore with a new name",
-                    restore.name_any()
-                ),
-            ),
-            _ if !has_source(cluster, restore) && is_old(restore) => (
-                "Failed",
-                format!(
-                    "the restore has expired, because {name} had no backup configured for an hour. Next: create a new EtcdRestore if it is still needed"
-                ),
-            ),
-            _ if !has_source(cluster, restore) && would_roll_back => {
-                ("Failed", format!("{name} has no backup. Next: create an EtcdRestore with spec.url"))
-            }
-            _ if !has_source(cluster, restore) => (
-                "NoArchive",
-                format!(
-                    "{name} has no backup. Next: set its spec.backup.url, or create an EtcdRestore with spec.url"
-                ),
-            ),
-            Some(current) if !is_current && would_roll_back => {
-                let other = current.name_any();
-                (
-                    "Failed",
-                    format!(
-                        "this restore was not started, because the restore {other} was still in progress. Next: \
-                         wait for {other} to finish, or delete {other}, then start a new restore"
-                    ),
-                )
-            }
-            Some(current) if !is_current => {
-                ("Waiting", format!("waiting for {} to finish", current.name_any()))
-            }
-            _ if cluster.spec.paused => ("Waiting", format!("{name} is paused. Next: remove spec.paused")),
-            _ if world.wanted.size == 0 => {
-                ("Waiting", format!("{name} is stopped. Next: set spec.size to 1 or more"))
-            }
-            _ => ("Running", restore_text(world)),
-        };
-        let is_alone =
-            is_current && !cluster.spec.paused && world.wanted.size > 0 && world.is_without_quorum();
-        let silence = (is_alone && restore.spec.member.is_some()).then(|| {
-            let until = status::now();
-            let from = silence(restore).map_or_else(|| until.clone(), |silence| silence.from);
-            NoQuorumPeriod { from, until }
-        });
-        write(operator, restore, Finding { kind: COMPLETE, holds: false, reason, message }, silence).await?;
+        let counts_outage = is_current && restore.spec.member.is_some() && is_running_without_quorum;
+        let period = if counts_outage { Some(no_quorum_period_until_now(restore)) } else { None };
+
+        write(operator, restore, finding, period).await?;
     }
     Ok(())
+}
+
+/// Returns the condition `Complete` of an open restore. `earlier` is another restore that runs first.
+fn progress(
+    cluster: &EtcdCluster,
+    restore: &EtcdRestore,
+    earlier: Option<&EtcdRestore>,
+    world: &World,
+) -> Finding {
+    let incomplete = |reason, message| Finding { kind: COMPLETE, holds: false, reason, message };
+    let name = cluster.name_any();
+    // Such a restore fails instead of waiting: see the top of this file.
+    let would_roll_back = restore.spec.member.is_none() && !world.is_without_quorum();
+
+    if is_reapplied(cluster, restore) {
+        let message = format!(
+            "{} is skipped, because it looks like a re-applied manifest: either it was created together with its \
+             cluster, or another EtcdRestore with the same name has already run. Next: create an EtcdRestore with a \
+             new name",
+            restore.name_any()
+        );
+        return incomplete("Failed", message);
+    }
+
+    if !has_source(cluster, restore) {
+        if Timestamp::now().as_second() - created_at(restore) > OLD_SECONDS {
+            let message = format!(
+                "the restore has expired, because {name} had no backup configured for an hour. Next: create a new \
+                 EtcdRestore if it is still needed"
+            );
+            return incomplete("Failed", message);
+        }
+        if would_roll_back {
+            return incomplete(
+                "Failed",
+                format!("{name} has no backup. Next: create an EtcdRestore with spec.url"),
+            );
+        }
+        let message = format!(
+            "{name} has no backup. Next: set its spec.backup.url, or create an EtcdRestore with spec.url"
+        );
+        return incomplete("NoArchive", message);
+    }
+
+    if let Some(other) = earlier.map(|earlier| earlier.name_any()) {
+        if would_roll_back {
+            let message = format!(
+                "this restore was not started, because the restore {other} was still in progress. Next: wait for \
+                 {other} to finish, or delete {other}, then start a new restore"
+            );
+            return incomplete("Failed", message);
+        }
+        return incomplete("Waiting", format!("waiting for {other} to finish"));
+    }
+
+    if cluster.spec.paused {
+        return incomplete("Waiting", format!("{name} is paused. Next: remove spec.paused"));
+    }
+    if world.wanted.size == 0 {
+        return incomplete("Waiting", format!("{name} is stopped. Next: set spec.size to 1 or more"));
+    }
+    incomplete("Running", restore_text(world))
 }
 
 /// Reports `NoCluster` on the open restores of a cluster that does not exist.
@@ -248,19 +277,20 @@ pub async fn end(
             let text = format!(
                 "{cluster} was restored by {name} in the meantime. Next: create a new EtcdRestore if it is still needed"
             );
-            say(operator, other, &Err(text)).await?;
+            write_outcome(operator, other, &Err(text)).await?;
         }
-        let kept = done.iter().skip((done.len() + 1).saturating_sub(KNOWN));
+        let kept = done.iter().skip((done.len() + 1).saturating_sub(MAX_RECORDED_RESTORES));
         let known: Vec<_> = kept.chain([&this]).collect();
         let clusters: Api<EtcdCluster> =
             Api::namespaced(operator.client.clone(), &cluster.namespace().unwrap_or_default());
         let patch = Patch::Merge(json!({"status": {"restores": known}}));
         clusters.patch_status(&cluster.name_any(), &PatchParams::default(), &patch).await?;
     }
-    say(operator, restore, outcome).await
+    write_outcome(operator, restore, outcome).await
 }
 
-async fn say(
+/// Writes the final status of a restore, and reports it in the log and an event.
+async fn write_outcome(
     operator: &Operator,
     restore: &EtcdRestore,
     outcome: &Result<String, String>,
@@ -283,20 +313,24 @@ async fn write(
     without_majority: Option<NoQuorumPeriod>,
 ) -> Result<(), Failed> {
     let old = restore.status.clone().unwrap_or_default();
-    // A failed restore also gets the condition `Stalled`, so that tools that follow the kstatus convention, such as
-    // Flux, stop waiting for it.
-    let stalled = Finding { kind: "Stalled", holds: true, ..finding.clone() };
+    let has_failed = finding.reason == "Failed";
+
     // `restore` may come from an outdated cache, and a finished restore must never be reopened. So a status that is not
     // final is written only if the resource version still matches.
-    let is_final = finding.holds || finding.reason == "Failed";
+    let is_final = finding.holds || has_failed;
     let metadata = if is_final { json!({}) } else { json!({"resourceVersion": restore.resource_version()}) };
-    let mut findings = vec![finding];
-    findings.extend(Some(stalled).filter(|stalled| stalled.reason == "Failed"));
+
+    let mut findings = vec![finding.clone()];
+    if has_failed {
+        // Tools that follow the kstatus convention, such as Flux, stop waiting at `Stalled`.
+        findings.push(Finding { kind: "Stalled", holds: true, ..finding });
+    }
     let conditions = status::dated(&old.conditions, &findings, restore.metadata.generation);
     let new = EtcdRestoreStatus { without_majority, conditions };
     if new == old {
         return Ok(());
     }
+
     let restores: Api<EtcdRestore> =
         Api::namespaced(operator.client.clone(), &restore.namespace().unwrap_or_default());
     let status = json!({"conditions": new.conditions, "withoutMajority": new.without_majority});

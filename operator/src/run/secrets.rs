@@ -74,7 +74,7 @@ pub fn issued(secret: &str) -> String {
 
 /// Returns the name of the Secret with the root password that was last applied. The user's Secret may already hold a
 /// newer one.
-pub fn kept(cluster: &str) -> String {
+pub fn applied_password_secret(cluster: &str) -> String {
     format!("{cluster}-operator")
 }
 

@@ -414,7 +414,9 @@ async fn the_recorded_version_of_a_secret_is_that_of_the_applied_password() {
     let client = client::Client::connect(client::Options::new([&member.url])).await.expect("a client");
     let outcome = super::accounts::settle(&operator, &demo(&operator), &client).await;
 
-    let Ok(Some(Some(accounts))) = outcome else { panic!("the accounts were not applied") };
+    let Ok(super::accounts::AccountsOutcome::Applied(accounts)) = outcome else {
+        panic!("the accounts were not applied")
+    };
     assert_eq!(part(&server, "demo-operator", "password"), "second");
     assert_eq!(server.all("secrets")["given"]["metadata"]["resourceVersion"], accounts.users["root"]);
 }
