@@ -20,7 +20,7 @@ use super::context::Operator;
 use super::observe::{Objects, Seen, common, expansion, has_owner_named, holds_data_of, is_of};
 use super::secrets::{Material, Missing};
 use super::upgrade_check::examine;
-use super::{pod_status, refusals, restore, settings};
+use super::{adopted, pod_status, refusals, restore, settings};
 use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Release, Settings, Start, names};
 use crate::objects::job;
 use crate::objects::pod::DATA_DIR;
@@ -136,13 +136,7 @@ impl StepContext<'_> {
                 let patch = json!({"metadata": {"labels": {names::ROLE: "voter"}}});
                 self.patch::<Pod>(name, patch).await?;
             }
-            Step::ScaleAdopted { replicas } => {
-                let Some(adopt) = &self.cluster.spec.adopt else { return Ok(Outcome::Done) };
-                let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
-                self.api::<StatefulSet>()
-                    .patch_scale(&adopt.stateful_set, &PatchParams::default(), &patch)
-                    .await?;
-            }
+            Step::ScaleAdopted { replicas } => self.scale_adopted(*replicas).await?,
             Step::EndRestore { id, outcome } => {
                 let its = self.objects.restores.iter().find(|restore| restore.uid().as_ref() == Some(id));
                 if let Some(restore) = its {
@@ -153,6 +147,18 @@ impl StepContext<'_> {
             step => return self.ask_members(step).await,
         }
         Ok(Outcome::Done)
+    }
+
+    async fn scale_adopted(&self, replicas: i32) -> Result<(), Missing> {
+        let Some(adopt) = &self.cluster.spec.adopt else { return Ok(()) };
+        let sets = self.api::<StatefulSet>();
+        if let Some(problem) = adopted::retention_problem(&sets.get(&adopt.stateful_set).await?) {
+            return Err(Missing::Problem(problem));
+        }
+
+        let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
+        sets.patch_scale(&adopt.stateful_set, &PatchParams::default(), &patch).await?;
+        Ok(())
     }
 
     /// Returns a prefix of the cluster's UID, which distinguishes it from other clusters.
@@ -344,16 +350,27 @@ impl StepContext<'_> {
     async fn change(&self, name: &str, change: &Change) -> Result<(), Failed> {
         let Some(record) = self.record(name) else { return Ok(()) };
         let mut spec = record.spec.clone();
-        let volume = self.volume(name).and_then(|volume| volume.uid());
+        let volume_uid = self.volume(name).and_then(|volume| volume.uid());
         match change {
             Change::Begin(id) => {
-                (spec.begun, spec.member_id, spec.volume) = (true, id.map(|id| format!("{id:x}")), volume);
+                spec.begun = true;
+                spec.member_id = id.map(|id| format!("{id:x}"));
+                spec.volume = volume_uid;
             }
             Change::Joined => spec.joined = true,
-            Change::Voted(id) => (spec.voted, spec.member_id) = (true, Some(format!("{id:x}"))),
-            Change::Anew => (spec.begun, spec.volume) = (false, None),
+            Change::Voted(id) => {
+                spec.voted = true;
+                spec.member_id = Some(format!("{id:x}"));
+            }
+            Change::Anew => {
+                spec.begun = false;
+                spec.volume = None;
+            }
             Change::Filled => {
-                (spec.filling, spec.begun, spec.volume) = (false, true, volume);
+                spec.filling = false;
+                spec.begun = true;
+                spec.volume = volume_uid;
+
                 // The restore is complete. Clear the note that the image has an old `etcdutl`, because the next restore
                 // may use a newer image.
                 let uid = self.cluster.uid().unwrap_or_default();
@@ -361,7 +378,9 @@ impl StepContext<'_> {
             }
             Change::Alone(epoch, restore) => {
                 spec.data_epoch = Some(spec.epoch);
-                (spec.alone, spec.epoch, spec.start) = (true, *epoch, Start::Recover);
+                spec.epoch = *epoch;
+                spec.alone = true;
+                spec.start = Start::Recover;
                 spec.restore = Some(restore.clone());
                 spec.raising = true;
             }
@@ -395,7 +414,8 @@ impl StepContext<'_> {
             }
         };
         if let Some(volume) = self.volume(name) {
-            let namespace = self.cluster.namespace().filter(|_| gives_own_urls(change));
+            // Only a change that gives the member peer URLs in this namespace makes the data belong to it.
+            let namespace = if gives_own_urls(change) { self.cluster.namespace() } else { None };
             self.annotate_volume(volume, namespace, update).await?;
         }
 
@@ -432,6 +452,9 @@ impl StepContext<'_> {
     }
 
     /// Updates the member annotation and, in the same write, the namespace of the data.
+    ///
+    /// Nothing is written, not even the namespace, if the PVC is terminating, if its annotation is invalid or copied from
+    /// another PVC, or if `change` leaves the annotation as it is.
     pub(super) async fn annotate_volume(
         &self,
         volume: &PersistentVolumeClaim,

@@ -141,6 +141,17 @@ async fn a_cluster_of_size_0_has_no_pods_and_says_so() {
     assert!(server.all("pods").is_empty());
 }
 
+/// Only the cached spec used to be checked, so a reconcile that had begun took all its steps.
+#[tokio::test]
+async fn a_pause_stops_a_reconcile_that_has_begun() {
+    let server = server(json!({}));
+    let operator = operator(&server).await;
+    server.change("etcdclusters", "demo", &json!({"spec": {"paused": true}}));
+
+    cluster::reconcile(&operator, &demo(&operator)).await.expect("the reconcile succeeds");
+    assert!(server.all("etcdmembers").is_empty());
+}
+
 #[tokio::test]
 async fn a_namespace_that_is_being_deleted_is_left_alone() {
     let server = server(json!({"tls": {}}));
@@ -206,6 +217,28 @@ async fn a_refused_eviction_becomes_a_deletion_only_for_a_second_budget() {
         assert_eq!(matches!(outcome, Ok(Outcome::Done)), is_deleted, "{text}");
         assert_eq!(server.all("pods").is_empty(), is_deleted, "{text}");
     }
+}
+
+/// Such a StatefulSet used to look empty, so the adoption could end while its pods were running.
+#[tokio::test]
+async fn a_stateful_set_that_deletes_volumes_is_observed_but_not_scaled_down() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+    server.change("etcdclusters", "demo", &json!({"spec": {"adopt": {"statefulSet": "old"}}}));
+    let spec = json!({"replicas": 3, "selector": {}, "template": {},
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+    server.put("statefulsets", json!({"metadata": {"name": "old", "namespace": "shop"}, "spec": spec}));
+
+    let operator = &operator(&server).await;
+    let cluster = &demo(operator);
+    let objects = &Objects::cached(operator, cluster);
+    let seen = &observe(operator, cluster, objects, None).await.unwrap();
+    assert_eq!(seen.world.adopted_pods, Some(3));
+    assert!(seen.problems.iter().any(|problem| problem.message.contains("whenScaled")));
+
+    let step = Step::ScaleAdopted { replicas: 2 };
+    assert!(StepContext { operator, cluster, objects, seen, material: None }.act(&step).await.is_err());
+    assert_eq!(server.all("statefulsets")["old"]["spec"]["replicas"], 3);
 }
 
 #[tokio::test]
@@ -367,6 +400,27 @@ async fn a_promotion_disables_auth_only_if_the_operator_enabled_it() {
     }
 }
 
+/// The version used to come from the watch cache. If it was newer than the password, the change was never applied.
+#[tokio::test]
+async fn the_recorded_version_of_a_secret_is_that_of_the_applied_password() {
+    let server = server(json!({"auth": {"rootSecret": "given"}}));
+    server.change("etcdclusters", "demo", &json!({"status": {"clusterId": "1"}}));
+    server.put("secrets", secret("given", &[("password", "first")]));
+    let operator = operator(&server).await;
+    server.remove("secrets", "given");
+    server.put("secrets", secret("given", &[("password", "second")]));
+
+    let member = super::fake_member::FakeMember::new(|_, _| Ok(Vec::new())).await;
+    let client = client::Client::connect(client::Options::new([&member.url])).await.expect("a client");
+    let outcome = super::accounts::settle(&operator, &demo(&operator), &client).await;
+
+    let Ok(super::accounts::AccountsOutcome::Applied(accounts)) = outcome else {
+        panic!("the accounts were not applied")
+    };
+    assert_eq!(part(&server, "demo-operator", "password"), "second");
+    assert_eq!(server.all("secrets")["given"]["metadata"]["resourceVersion"], accounts.users["root"]);
+}
+
 /// A restarted operator must rebuild the occupied rollout slots. Otherwise it would hand them all out a second time.
 #[tokio::test]
 async fn rollout_slots_survive_an_operator_restart() {
@@ -445,6 +499,22 @@ async fn the_pod_of_a_verification_is_deleted_with_its_volume_when_it_is_not_nee
         reconcile().await;
         assert_eq!(server.all("pods").contains_key("check-proof"), stays, "{reason} at {ended}");
     }
+}
+
+#[tokio::test]
+async fn an_outdated_cache_does_not_reopen_a_failed_backup() {
+    let server = server(json!({}));
+    let backup = |reason: &str| {
+        let condition = json!({"type": "Complete", "status": "False", "reason": reason, "message": "",
+            "lastTransitionTime": "2026-12-20T10:00:00Z"});
+        json!({"metadata": {"name": "before", "namespace": "shop"}, "spec": {"cluster": "gone"},
+            "status": {"conditions": [condition]}})
+    };
+    server.put("etcdbackups", backup("Failed"));
+
+    let cached = serde_json::from_value(backup("Running")).expect("a backup");
+    super::backup::reconcile(&*operator(&server).await, &cached).await.expect("it is reconciled");
+    assert_eq!(server.all("etcdbackups")["before"]["status"]["conditions"][0]["reason"], "Failed");
 }
 
 #[tokio::test]
