@@ -34,6 +34,8 @@ const CHUNK_BYTES: usize = 8 << 20;
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A time that is less precise than this many milliseconds is archived as a range.
 const PRECISION_MS: u64 = 2000;
+/// The term in the position of an entry that was not read. No entry has this term.
+pub(crate) const UNKNOWN_TERM: u64 = 0;
 
 /// Tracks the position in the archive, and builds the next chunk.
 pub struct Chunker {
@@ -210,7 +212,7 @@ impl Chunker {
         }
 
         self.missing = None;
-        self.stored = LogPosition { index: last, term: 0 };
+        self.stored = LogPosition { index: last, term: UNKNOWN_TERM };
         Ok(Next::Gap(first, last))
     }
 

@@ -50,6 +50,7 @@ use crate::scratch_restore::ScratchRestore;
 use crate::status::{Operation, Reporter};
 use crate::tap::Tap;
 use crate::{Options, acceptance};
+use standby::Standby;
 
 /// The interval at which the shipper polls local state, such as whether this member has caught up and whether the
 /// holder of the claim is still connected.
@@ -153,6 +154,12 @@ struct ClaimState {
     last_log: Moment,
 }
 
+/// Whether a poll of the claim first checks that the URL still leads to the archive.
+enum ArchiveCheck {
+    Required,
+    Skipped,
+}
+
 impl Shipping {
     /// Runs until the member stops.
     pub async fn run(mut self, times: &Mutex<EntryTimes>) {
@@ -163,14 +170,10 @@ impl Shipping {
             let started = self.host.now();
             if let Err(error) = self.attach_and_ship(times, &mut contact).await {
                 self.report_interruption(&error);
+                // The interruption may last, and the database file grows while a snapshot is held.
                 drop(self.tap.take_initial_snapshot());
 
-                let has_failed_at_once = self.host.now() < started + MAX_RETRY_DELAY;
-                retry_delay = if has_failed_at_once && !self.options.is_directory() {
-                    (2 * retry_delay).min(MAX_RETRY_DELAY)
-                } else {
-                    RETRY_DELAY
-                };
+                retry_delay = self.next_retry_delay(retry_delay, started);
                 self.pause(retry_delay).await;
             }
 
@@ -178,6 +181,16 @@ impl Shipping {
             if self.is_stopping() {
                 return;
             }
+        }
+    }
+
+    /// Returns the delay after a failed attempt that began at `started`. An attempt that ran for a while resets the delay.
+    fn next_retry_delay(&self, previous: Duration, started: Duration) -> Duration {
+        let has_failed_at_once = self.host.now() < started + MAX_RETRY_DELAY;
+        if has_failed_at_once && !self.options.is_directory() {
+            (2 * previous).min(MAX_RETRY_DELAY)
+        } else {
+            RETRY_DELAY
         }
     }
 
@@ -312,46 +325,52 @@ impl Shipping {
         times: &Mutex<EntryTimes>,
         contact: &mut LeaderContact,
     ) -> Result<(), ShippingError> {
-        if !self.stand_by(&mut state, times).await? {
-            return Ok(());
+        match self.stand_by(&mut state, times).await? {
+            Standby::Claimed => self.tap.open(),
+            Standby::Stopping => return Ok(()),
         }
-        self.tap.open();
+
         // Replace the leader contact tracker, because its ReadIndex results date from before the wait for the claim.
         *contact = LeaderContact::new(self.host.clone());
         let store = self.options.store.clone();
         let clock = self.host.clock().clone();
 
-        match state.hold_during(&store, &*clock, self.attach(contact)).await {
-            Some(Ok(attached)) if attached.line == state.claim.line() => {
+        let Some(attached) = state.hold_during(&store, &*clock, self.attach(contact)).await else {
+            // Another member has taken the claim.
+            return Ok(());
+        };
+        match attached {
+            Ok(attached) if attached.line == state.claim.line() => {
                 self.ship(state, attached, times, contact).await
             }
+            // The cluster is now on another timeline, which has its own claim.
+            Ok(_) => Ok(()),
             // This member must not upload to the timeline, so release the claim. Before a member starts a new timeline,
             // it checks that the claim of the previous timeline is no longer being renewed. This member's own renewals
             // would make that check fail.
-            Some(Err(
+            Err(
                 ShippingError::Attach(AttachError::Alive { .. } | AttachError::Superseded { .. })
                 | ShippingError::Unencrypted(_),
-            )) => {
+            ) => {
                 let stored = state.claim.stored();
                 Ok(state.claim.end(&store, stored).await?)
             }
-            Some(Err(error)) => Err(error),
-            // The timeline has changed, or another member has taken the claim.
-            Some(Ok(_)) | None => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
-    /// Reads or renews the claim. If `check` is set, it first checks that the archive still exists.
+    /// Reads or renews the claim. A renewal publishes `stored`: the last archived index, and the time up to which the
+    /// archive is complete.
     async fn poll_claim(
         &self,
         state: &mut ClaimState,
         stored: (u64, Moment),
-        check: bool,
+        check: ArchiveCheck,
     ) -> Result<Role, ShippingError> {
         let store = &self.options.store;
         let now = self.host.now();
         let poll = async {
-            if check {
+            if let ArchiveCheck::Required = check {
                 self.destination.check(store, &state.manifest).await?;
             }
             Ok(state.claim.poll(store, now, stored).await?)

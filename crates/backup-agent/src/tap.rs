@@ -54,7 +54,7 @@ struct Shared {
     /// The last Raft index that may have been applied before this process started. At startup, the apply thread replays
     /// the entries up to this index. They are not buffered for upload, because each batch is labeled with the store's
     /// current revision and the current time, which would be wrong for replayed entries.
-    restored: u64,
+    last_replayed_index: u64,
     max_bytes: usize,
     store: Arc<Store>,
     clock: Arc<dyn Clock>,
@@ -88,7 +88,7 @@ impl Tap {
 
         let shared = Shared {
             is_open: AtomicBool::new(false),
-            restored: applied.max(recovered_index),
+            last_replayed_index: applied.max(recovered_index),
             max_bytes,
             store,
             clock,
@@ -108,25 +108,38 @@ impl Tap {
     }
 
     fn record(&self, entries: &[Entry]) {
-        if self.shared.is_new.load(Relaxed) && !entries.is_empty() {
-            self.shared.is_new.store(false, Relaxed);
-            *self.shared.initial_snapshot.lock() =
-                DbSnapshot::take(self.shared.store.backend(), &*self.shared.clock).ok();
-        }
-
-        let entries = &entries[entries.partition_point(|entry| entry.index <= self.shared.restored)..];
-        let Some(last) = entries.last() else { return };
-        // A received database can be ahead of these entries, and its revision is then not theirs. The WAL has them.
-        if last.index < self.shared.store.backend().consistent_position().index {
+        if entries.is_empty() {
             return;
         }
+        self.take_snapshot_of_new_member();
 
+        let Some(entries) = self.just_applied(entries) else { return };
         let time = wall_clock(&*self.shared.clock);
         let revision = self.shared.store.current_revision();
         self.shared.revision_times.lock().record(time, revision);
         if self.shared.is_open.load(Relaxed) {
             self.push(Batch { entries: entries.to_vec(), revision, time });
         }
+    }
+
+    /// A new member had no data at startup, so its initial snapshot follows its first batch.
+    fn take_snapshot_of_new_member(&self) {
+        if self.shared.is_new.load(Relaxed) {
+            self.shared.is_new.store(false, Relaxed);
+            *self.shared.initial_snapshot.lock() =
+                DbSnapshot::take(self.shared.store.backend(), &*self.shared.clock).ok();
+        }
+    }
+
+    /// Returns the entries to which the current time and the store's revision belong, if there are any. The shipper reads
+    /// the others from the WAL.
+    fn just_applied<'a>(&self, entries: &'a [Entry]) -> Option<&'a [Entry]> {
+        let replayed = entries.partition_point(|entry| entry.index <= self.shared.last_replayed_index);
+        let new = &entries[replayed..];
+
+        // A database that was received from another member can be ahead of the entries.
+        let is_database_ahead = new.last()?.index < self.shared.store.backend().consistent_position().index;
+        if is_database_ahead { None } else { Some(new) }
     }
 
     /// Buffers a batch, and drops the oldest ones that exceed the limit.

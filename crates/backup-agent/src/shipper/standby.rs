@@ -11,7 +11,7 @@ use backup::records::Shipper;
 use parking_lot::Mutex;
 use types::MemberId;
 
-use super::{ClaimState, POLL_INTERVAL, Shipping, ShippingError, WAITING};
+use super::{ArchiveCheck, ClaimState, POLL_INTERVAL, Shipping, ShippingError, WAITING};
 use crate::entry_times::EntryTimes;
 use crate::status::Operation;
 
@@ -19,13 +19,19 @@ use crate::status::Operation;
 /// leftover from before the restart, which expires within this time.
 const INITIAL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Why a member no longer stands by.
+pub(super) enum Standby {
+    Claimed,
+    Stopping,
+}
+
 impl Shipping {
-    /// Returns true when this member has acquired the claim, and false if this member is stopping.
+    /// Waits until this member has acquired the claim, or is stopping.
     pub(super) async fn stand_by(
         &mut self,
         state: &mut ClaimState,
         times: &Mutex<EntryTimes>,
-    ) -> Result<bool, ShippingError> {
+    ) -> Result<Standby, ShippingError> {
         let snapshot_deadline = self.host.now() + INITIAL_SNAPSHOT_TIMEOUT;
         let mut next_poll = Duration::ZERO;
         let mut holder = None;
@@ -45,8 +51,11 @@ impl Shipping {
 
             if state.claim.is_due(now) {
                 let nothing_stored = (0, Moment::default());
-                let other = match self.poll_claim(state, nothing_stored, self.options.is_directory()).await? {
-                    Role::Ships => return Ok(true),
+                // A directory may have been unmounted, and would then look like an archive whose claim is free.
+                let check =
+                    if self.options.is_directory() { ArchiveCheck::Required } else { ArchiveCheck::Skipped };
+                let other = match self.poll_claim(state, nothing_stored, check).await? {
+                    Role::Ships => return Ok(Standby::Claimed),
                     Role::Waits(other) => other,
                 };
 
@@ -69,7 +78,7 @@ impl Shipping {
 
             self.pause(POLL_INTERVAL).await;
             if self.is_stopping() {
-                return Ok(false);
+                return Ok(Standby::Stopping);
             }
         }
     }

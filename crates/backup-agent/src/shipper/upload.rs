@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use telemetry::log;
 use types::LogPosition;
 
-use super::{ClaimState, POLL_INTERVAL, Shipping, ShippingError, WAITING};
-use crate::chunker::{Chunker, Next};
+use super::{ArchiveCheck, ClaimState, POLL_INTERVAL, Shipping, ShippingError, WAITING};
+use crate::chunker::{Chunker, Next, UNKNOWN_TERM};
 use crate::destination::DestinationError;
 use crate::entry_times::EntryTimes;
 use crate::leader_contact::LeaderContact;
@@ -42,6 +42,20 @@ enum Shipped {
     All,
     /// There was nothing to upload.
     Nothing,
+}
+
+/// Whether this member still holds the claim after a renewal.
+enum Renewal {
+    Kept,
+    TakenOver,
+}
+
+/// Whether the archive has a newer timeline, which a restored cluster begins.
+enum Successor {
+    Exists,
+    Absent,
+    /// The archive does not respond.
+    Unknown,
 }
 
 impl Shipping {
@@ -60,62 +74,58 @@ impl Shipping {
         );
         let is_new_timeline = attached.after.is_none() && attached.gone_behind.is_none();
         let (mut chunker, mut maintenance) = self.begin(&mut state, &attached, is_new_timeline);
-        let start = chunker.stored;
+        // On a new timeline, the background tasks, including the first full backup, wait until the uploads have left this
+        // position. Other members need some log entries to recognize the timeline as their cluster's.
+        let empty_timeline = if is_new_timeline { Some(chunker.stored) } else { None };
 
+        // Renewals and uploads have separate intervals. A round does whichever is due.
         let mut last_round = self.host.now();
         let mut next_renewal = last_round + claim::INTERVAL;
         let mut next_upload = last_round;
-        // Whether a restored cluster may have begun a newer timeline without this member noticing.
         let mut may_have_successor = false;
-        loop {
+        while !self.is_stopping() {
             let now = self.host.now();
-            let is_stopping = self.is_stopping();
             self.reporter.start_step(WAITING);
 
-            // A newer timeline can begin while this member is paused or cannot reach the archive.
-            if self.has_upload_error() || now > last_round + claim::TAKEOVER_TIMEOUT {
-                may_have_successor = true;
-            }
+            // A newer timeline can begin unnoticed while this member is paused or cannot reach the archive.
+            let was_paused = now > last_round + claim::TAKEOVER_TIMEOUT;
+            may_have_successor |= was_paused || self.has_upload_error();
             last_round = now;
 
-            if now >= next_renewal && !is_stopping {
+            if now >= next_renewal {
                 next_renewal = now + claim::INTERVAL;
-                if !self.renew(&mut state, &chunker, &mut maintenance).await? {
+                if let Renewal::TakenOver = self.renew(&mut state, &chunker, &mut maintenance).await? {
                     // `stand_by` logs which member has taken over.
                     self.holder.displaced();
                     return Ok(());
                 }
             }
 
-            if now >= next_upload || is_stopping {
-                next_upload = now + self.options.interval;
-                if may_have_successor && !is_stopping {
-                    match self.has_successor(attached.line).await {
-                        Some(true) => return Ok(()),
-                        // The outage may last beyond this check, so repeat it after the first successful upload.
-                        Some(false) => may_have_successor = self.has_upload_error(),
-                        None => {}
-                    }
-                }
-
-                contact.poll();
-                chunker.completeness.confirm(contact.confirmed_until());
-                match self.store_next(&mut state, &mut chunker, &mut maintenance, times).await {
-                    Ok(Shipped::Nothing) if is_stopping => {
-                        return self.end(state, &chunker, &mut maintenance).await;
-                    }
-                    Ok(Shipped::Partial) => next_upload = now,
-                    Ok(Shipped::All | Shipped::Nothing) => {}
-                    Err(error) if is_stopping || !error.is_outage() => return Err(error),
-                    Err(error) => self.reporter.report_error(Operation::Log, &error.to_string()),
-                }
-                let encoded_bytes = chunker.chunk().map_or(0, |(_, bytes)| bytes.len());
-                self.reporter.set_pending(self.tap.bytes() + encoded_bytes);
+            let is_upload_due = now >= next_upload;
+            if is_upload_due && may_have_successor {
+                may_have_successor = match self.find_successor(attached.line).await {
+                    Successor::Exists => return Ok(()),
+                    // The outage may last beyond this check, so repeat it after the first successful upload.
+                    Successor::Absent => self.has_upload_error(),
+                    // Try the upload anyway, which reports an outage, and ask again before the next one.
+                    Successor::Unknown => true,
+                };
             }
 
-            // On a new timeline, delay the background tasks, including the first full backup, until some log entries
-            // are uploaded. Other members need those entries to recognize the timeline as their cluster's.
-            if !is_new_timeline || chunker.stored != start {
+            if is_upload_due {
+                next_upload = now + self.options.interval;
+                match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await {
+                    Ok(Shipped::Partial) => next_upload = now,
+                    Ok(Shipped::All | Shipped::Nothing) => {}
+                    Err(error) if error.is_outage() => {
+                        self.reporter.report_error(Operation::Log, &error.to_string())
+                    }
+                    Err(error) => return Err(error),
+                }
+                self.report_pending(&chunker);
+            }
+
+            if empty_timeline != Some(chunker.stored) {
                 maintenance.poll(self, attached.line, chunker.stored.index).await;
             }
 
@@ -123,18 +133,37 @@ impl Shipping {
             let wait = next_upload.min(next_renewal).saturating_sub(self.host.now());
             self.pause(wait.min(POLL_INTERVAL)).await;
         }
+
+        // The member is stopping. Upload the remaining entries without a pause, and give up at the first error.
+        loop {
+            self.reporter.start_step(WAITING);
+            match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await? {
+                Shipped::Partial | Shipped::All => self.report_pending(&chunker),
+                Shipped::Nothing => break,
+            }
+
+            if empty_timeline != Some(chunker.stored) {
+                maintenance.poll(self, attached.line, chunker.stored.index).await;
+            }
+        }
+        self.end(state, &chunker, &mut maintenance).await
+    }
+
+    fn report_pending(&self, chunker: &Chunker) {
+        let encoded_bytes = chunker.chunk().map_or(0, |(_, bytes)| bytes.len());
+        self.reporter.set_pending(self.tap.bytes() + encoded_bytes);
     }
 
     fn has_upload_error(&self) -> bool {
         self.reporter.error(Operation::Log).is_some()
     }
 
-    /// Returns whether a newer timeline exists, or `None` if the archive does not respond.
-    async fn has_successor(&self, timeline: u64) -> Option<bool> {
+    async fn find_successor(&self, timeline: u64) -> Successor {
         let next = Name::Line(timeline + 1);
         match tokio::time::timeout(claim::TAKEOVER_TIMEOUT, self.options.store.find_object(&next)).await {
-            Ok(Ok(found)) => Some(found.is_some()),
-            Ok(Err(_)) | Err(_) => None,
+            Ok(Ok(Some(_))) => Successor::Exists,
+            Ok(Ok(None)) => Successor::Absent,
+            Ok(Err(_)) | Err(_) => Successor::Unknown,
         }
     }
 
@@ -145,32 +174,39 @@ impl Shipping {
         attached: &Attached,
         is_new_timeline: bool,
     ) -> (Chunker, Maintenance) {
-        let applied = self.backend.consistent_position();
-        // The previous holder of the claim has archived everything that was committed before this time.
-        let until = state.claim.until();
-        let uploads_initial_snapshot =
-            is_new_timeline || (attached.after.is_some() && self.has_offline_change());
+        // The initial snapshot is useful as a full backup only if the archive will have all entries after it.
+        let continues_archive = attached.after.is_some();
+        let uploads_initial_snapshot = is_new_timeline || (continues_archive && self.has_offline_change());
         if !uploads_initial_snapshot {
             drop(self.tap.take_initial_snapshot());
         }
 
-        // Unless the archive has an entry to continue from, the uploads start at the initial snapshot or at the last
-        // applied entry. `time` is a lower bound for when the following entries were applied.
-        let (position, time) = match self.tap.initial_position() {
-            Some(initial) if is_new_timeline => initial,
-            Some(_) | None => (applied, attached.time.max(until).min(self.host.wall_clock())),
-        };
-        let stored = attached.after.unwrap_or_else(|| self.timeline_start(position));
-        self.take_over_status(state, attached, stored.index);
+        let chunker = self.start_chunker(attached, state.claim.until(), is_new_timeline);
+        self.take_over_status(state, attached, chunker.stored.index);
 
+        // A new timeline gets a full backup anyway.
         let mut maintenance = Maintenance::new(self, attached.newest_full);
         if self.has_offline_change() && !is_new_timeline {
             log::info!(
                 "taking a full backup, because the database may have been changed while this member was stopped"
             );
-            maintenance.require_full_backup(stored.index);
+            maintenance.require_full_backup(chunker.stored.index);
         }
-        (Chunker::new(attached.line, stored, time, until, applied), maintenance)
+        (chunker, maintenance)
+    }
+
+    /// Returns a chunker that starts where the table at the top of this file says. The previous holder of the claim has
+    /// archived everything that was committed before `until`.
+    fn start_chunker(&self, attached: &Attached, until: Moment, is_new_timeline: bool) -> Chunker {
+        let applied = self.backend.consistent_position();
+        if is_new_timeline && let Some((initial, time)) = self.tap.initial_position() {
+            return Chunker::new(attached.line, self.timeline_start(initial), time, until, applied);
+        }
+
+        let stored = attached.after.unwrap_or_else(|| self.timeline_start(applied));
+        // The entries that follow were applied after both times. Those may come from another member's clock, which can be ahead.
+        let unarchived_since = attached.time.max(until).min(self.host.wall_clock());
+        Chunker::new(attached.line, stored, unarchived_since, until, applied)
     }
 
     /// Continues the backup status from the archive and from the last report of the previous shipper.
@@ -200,7 +236,7 @@ impl Shipping {
         // A failed read does not show that the entry is gone. The chunker reads it again, and reports a gap if it must.
         let is_gone = self.backend.is_durable_in_wal(applied.index)
             && matches!(self.read_own_entries(applied.index..=applied.index, applied), Ok(None));
-        if is_gone { applied } else { LogPosition { index: applied.index - 1, term: 0 } }
+        if is_gone { applied } else { LogPosition { index: applied.index - 1, term: UNKNOWN_TERM } }
     }
 
     /// Releases the claim of a stopping member that has uploaded its last entry.
@@ -235,20 +271,21 @@ impl Shipping {
         stored
     }
 
-    /// Renews the upload claim if a renewal is due. Returns `false` if another member has taken over the uploads.
+    /// Renews the upload claim if a renewal is due.
     async fn renew(
         &self,
         state: &mut ClaimState,
         chunker: &Chunker,
         maintenance: &mut Maintenance,
-    ) -> Result<bool, ShippingError> {
+    ) -> Result<Renewal, ShippingError> {
         state.poll_leader();
         let stored = self.report(state, chunker);
         if !state.claim.is_due(self.host.now()) {
-            return Ok(true);
+            return Ok(Renewal::Kept);
         }
-        match self.poll_claim(state, stored, true).await {
-            Ok(Role::Waits(_)) => return Ok(false),
+
+        match self.poll_claim(state, stored, ArchiveCheck::Required).await {
+            Ok(Role::Waits(_)) => return Ok(Renewal::TakenOver),
             Ok(Role::Ships) if chunker.chunk().is_none() => self.upload_succeeded(maintenance),
             Ok(Role::Ships) => {}
             Err(error) if !error.is_outage() => return Err(error),
@@ -256,7 +293,7 @@ impl Shipping {
             Err(ShippingError::Store(_)) if state.claim.holds(self.host.now()) => {}
             Err(error) => self.reporter.report_error(Operation::Log, &error.to_string()),
         }
-        Ok(true)
+        Ok(Renewal::Kept)
     }
 
     /// Clears the upload error after a successful write to the object storage.
@@ -273,7 +310,11 @@ impl Shipping {
         chunker: &mut Chunker,
         maintenance: &mut Maintenance,
         times: &Mutex<EntryTimes>,
+        contact: &mut LeaderContact,
     ) -> Result<Shipped, ShippingError> {
+        contact.poll();
+        chunker.completeness.confirm(contact.confirmed_until());
+
         let next = chunker.next(self, &mut times.lock())?;
         match next {
             Next::Chunk => {}
