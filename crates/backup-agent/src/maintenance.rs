@@ -157,3 +157,22 @@ fn check_duration(shipping: &Shipping, operation: Operation, task: &str, started
             .report_error(operation, &format!("{task} has been running for more than {hours} hours"));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shipper::tests::Stalled;
+
+    #[tokio::test]
+    async fn a_needed_full_backup_that_fails_during_the_stop_is_reported() {
+        let member = Stalled::new();
+        let shipping = &member.shipping;
+        let mut maintenance = Maintenance::new(shipping, None);
+        // This makes every upload fail.
+        shipping.full_uploader.closing.send_replace(true);
+
+        maintenance.poll(shipping, 1, 3).await;
+        maintenance.finish_needed_full_backup(shipping, 1).await;
+        assert!(shipping.reporter.error(Operation::Full).is_some());
+    }
+}

@@ -403,4 +403,4 @@ impl ClaimState {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -130,7 +130,9 @@ impl FullBackups {
         }
 
         let Some(running) = self.running.take() else { return };
-        let _ = running.await;
+        if let Err(error) = running.await.unwrap_or_else(|panic| Err(panic.into())) {
+            self.record_failure(shipping, &error);
+        }
     }
 
     fn record_success(&mut self, shipping: &Shipping, name: FullName) {

@@ -21,8 +21,8 @@ const RULES: Rules =
     Rules { compat: CompatVersion::V3_7, persist_checkpoints: false, minimum_ttl_seconds: 2 };
 
 /// A member that has applied the entries up to [`APPLIED`], none of which is in its WAL or its tap.
-struct Stalled {
-    shipping: Shipping,
+pub struct Stalled {
+    pub shipping: Shipping,
     clock: Arc<TestClock>,
     wal: Wal,
     disk: SimDisk,
@@ -35,7 +35,7 @@ fn entries() -> Vec<Entry> {
 }
 
 impl Stalled {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let clock = Arc::new(TestClock::default());
         let archive = tempfile::tempdir().unwrap();
         let sim_disk = SimDisk::new();
