@@ -64,6 +64,7 @@ impl Maintenance {
     /// running counts only if its snapshot includes that entry.
     pub fn require_full_backup(&mut self, index: u64) {
         self.full_backups.require(index);
+        self.passes.ignore_running_listing();
     }
 
     /// Counts an uploaded log object.
@@ -160,6 +161,8 @@ fn check_duration(shipping: &Shipping, operation: Operation, task: &str, started
 
 #[cfg(test)]
 mod tests {
+    use backup::layout::{FullName, Name};
+
     use super::*;
     use crate::shipper::tests::Stalled;
 
@@ -174,5 +177,27 @@ mod tests {
         maintenance.poll(shipping, 1, 3).await;
         maintenance.finish_needed_full_backup(shipping, 1).await;
         assert!(shipping.reporter.error(Operation::Full).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_pass_from_before_a_gap_does_not_move_the_window_back() {
+        for (has_gap, expected_start) in [(false, 1000), (true, 5000)] {
+            let member = Stalled::new();
+            let shipping = &member.shipping;
+            let full = FullName { line: 1, index: 1, revision: 1, time: Moment(1000), encrypted: false };
+            shipping.options.store.put(&Name::Full(full), "x".into()).await.unwrap();
+            let mut maintenance = Maintenance::new(shipping, Some(full.time));
+            maintenance.passes.start_if_due(shipping, Some(full.index));
+
+            if has_gap {
+                maintenance.require_full_backup(3);
+            }
+            shipping.reporter.set_window_start(Some(Moment(5000)));
+            while maintenance.passes.is_running() {
+                tokio::task::yield_now().await;
+                maintenance.passes.collect(shipping, 1).await;
+            }
+            assert_eq!(shipping.reporter.status().window_start, expected_start);
+        }
     }
 }

@@ -87,6 +87,13 @@ impl Passes {
         self.new_objects += 1;
     }
 
+    /// Called after a gap. A listing from before the gap would move the start of the recovery window back across it.
+    pub fn ignore_running_listing(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.expected = None;
+        }
+    }
+
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
