@@ -103,6 +103,9 @@ impl FullBackups {
             && last.index == shipping.backend.consistent_position().index
             && !has_unlimited_retention
         {
+            // A gap can be noticed after the full backup that follows it was stored.
+            close_gap(shipping, &last);
+
             // Report the existing backup as current.
             let time = shipping.host.wall_clock();
             shipping.reporter.set_last_full(time);
@@ -192,6 +195,7 @@ impl Drop for FullBackups {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shipper::tests::Stalled;
 
     #[test]
     fn failed_full_backups_are_retried_less_and_less_often() {
@@ -199,5 +203,21 @@ mod tests {
             [0, 1, 5, 9, u32::MAX].map(|failures| backoff(failures).as_secs()),
             [10, 20, 320, 3600, 3600]
         );
+    }
+
+    #[tokio::test]
+    async fn an_existing_full_backup_closes_the_gap_of_an_idle_cluster() {
+        let member = Stalled::new();
+        let shipping = &member.shipping;
+        let mut backups = FullBackups::new(shipping, Some(Moment(1000)));
+        shipping.reporter.set_last_full(Moment(1000));
+        let full = FullName { line: 1, index: 3, revision: 1, time: Moment(5000), encrypted: false };
+        backups.record_success(shipping, full);
+
+        shipping.reporter.report_gap(2, 3);
+        backups.require(3);
+        backups.start_if_due(shipping, 1, false);
+        assert_eq!(shipping.reporter.error(Operation::Gap), None);
+        assert_eq!(shipping.reporter.status().window_start, 5000);
     }
 }
