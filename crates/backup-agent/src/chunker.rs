@@ -26,6 +26,7 @@ use types::{Entry, LogPosition};
 use crate::completeness::Completeness;
 use crate::entry_times::EntryTimes;
 use crate::shipper::Shipping;
+use crate::status::Operation;
 use crate::tap::Batch;
 
 /// The approximate maximum size of the entries in one chunk, in bytes.
@@ -130,6 +131,11 @@ impl Chunker {
     /// # Errors
     /// Fails if the chunk cannot be encrypted.
     pub fn next(&mut self, shipping: &Shipping, times: &mut EntryTimes) -> Result<Next, AgeError> {
+        // The entries after a gap cannot be restored until a full backup follows it, which clears this error.
+        if shipping.reporter.error(Operation::Gap).is_some() {
+            self.completeness.suspend();
+        }
+
         if self.chunk.is_some() {
             return Ok(Next::Chunk);
         }

@@ -30,6 +30,11 @@ impl Completeness {
         self.confirmed_until = (time > Moment::default()).then_some(time);
     }
 
+    /// Keeps the time where it is until the next call of [`confirm`](Self::confirm).
+    pub fn suspend(&mut self) {
+        self.confirmed_until = None;
+    }
+
     /// Records the first fact.
     pub fn archived_until(&mut self, time: Moment) {
         if let Some(confirmed_until) = self.confirmed_until {

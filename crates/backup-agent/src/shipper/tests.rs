@@ -119,6 +119,24 @@ async fn durable_entries_that_the_wal_lacks_cause_a_gap() {
     assert_eq!(member.shipping.timeline_start(APPLIED), APPLIED);
 }
 
+#[tokio::test]
+async fn the_restorable_time_waits_for_the_full_backup_after_a_gap() {
+    let member = Stalled::new();
+    member.shipping.backend.set_durable_index(APPLIED.index);
+    let mut chunker = chunker();
+    assert!(matches!(member.poll(&mut chunker), Some(Next::Gap(1, 3))));
+    let mut restorable_until = || {
+        chunker.completeness.confirm(member.shipping.host.wall_clock());
+        assert!(matches!(member.poll(&mut chunker), Some(Next::Nothing)));
+        chunker.completeness.until()
+    };
+
+    member.shipping.reporter.report_gap(1, 3);
+    assert_eq!(restorable_until(), Moment::default());
+    member.shipping.reporter.clear_error(Operation::Gap);
+    assert!(restorable_until() > Moment::default());
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_comparison_with_the_archive_waits_for_the_wal() {
     let mut member = Stalled::new();
