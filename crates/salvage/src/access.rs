@@ -112,7 +112,8 @@ fn may_have_been_enabled(evidence: &Evidence, store: &AuthStore) -> bool {
     let is_setting_lost = !database.is_complete(BucketId::Auth);
     let was_enabled_last = last_switch.is_some_and(|switch| switch.enables);
     // A login needs authentication to be enabled.
-    let has_later_login = survey.last_login > last_switch.map_or(0, |switch| switch.index);
+    let has_later_login =
+        survey.last_login.is_some_and(|login| last_switch.is_none_or(|switch| login > switch.index));
     // A request has seen more changes to users and roles than `store` has. A new cluster is at auth revision 1.
     let lacks_changes = survey.highest_auth_revision > store.revision().max(1);
 

@@ -98,12 +98,15 @@ pub struct AuthSwitch {
     pub enables: bool,
 }
 
-/// Facts about all requests in the log.
+/// Facts about all requests in the log. An *entry* is given by its index, and lists of entries are in log order.
+///
+/// A *fingerprint* is a hash that stands for a key and a value, so that the values need not stay in memory.
 #[derive(Default)]
 pub struct Survey {
     /// The entry that holds each put, by fingerprint. It is `None` if several entries hold the same put.
     pub puts: HashMap<u64, Option<u64>>,
     /// The first and last entry that put a value of some length under some key, by the fingerprint of key and length.
+    /// A damaged value no longer matches its own fingerprint, but still matches this one.
     pub value_lengths: HashMap<u64, RangeInclusive<u64>>,
     /// The keys of puts with `ignore_value`, whose stored values match no request.
     pub kept_values: HashSet<Bytes>,
@@ -112,20 +115,24 @@ pub struct Survey {
     pub leases: Vec<LeaseChange>,
     /// The entries that change auth data or the cluster version.
     pub settings: Vec<u64>,
-    pub last_auth_change: u64,
+
+    /// The last entry that changes auth data: users, roles, or whether authentication is enabled.
+    pub last_auth_change: Option<u64>,
     pub auth_switches: Vec<AuthSwitch>,
-    /// The last login, which shows that authentication was enabled at that entry.
-    pub last_login: u64,
-    /// The highest auth revision with which a request was sent. It counts the changes to users and roles.
+    /// The last entry with a login, which shows that authentication was enabled at that point.
+    pub last_login: Option<u64>,
+    /// The highest auth revision with which a request was sent. It counts the changes to users and roles, from 0.
     pub highest_auth_revision: u64,
     /// The entries that write without credentials after an entry that enabled authentication.
     pub anonymous_writes: Vec<u64>,
-    /// The last such entry that changes users or roles.
+    /// The last entry that changes auth data without credentials after an entry that enabled authentication.
     pub last_anonymous_auth_change: Option<u64>,
+
     /// The alarms that an entry raises, as member and type.
     pub raised_alarms: HashSet<(u64, i32)>,
+    /// The last cluster version that an entry sets.
     pub cluster_version: Option<Version>,
-    /// The highest revision that a request mentions.
+    /// The highest revision that a request mentions. The new member must not start below it.
     pub highest_revision: i64,
     /// The members of the cluster after the last entry. Empty if they are unknown.
     pub members: BTreeSet<u64>,
@@ -226,7 +233,7 @@ impl Survey {
 
     fn add_auth(&mut self, index: u64, request: &InternalRaftRequest) {
         if changes_auth(request) {
-            self.last_auth_change = index;
+            self.last_auth_change = Some(index);
             if self.lacks_credentials(request) {
                 self.last_anonymous_auth_change = Some(index);
             }
@@ -238,7 +245,7 @@ impl Survey {
             self.highest_auth_revision = self.highest_auth_revision.max(header.auth_revision);
         }
         if request.authenticate.is_some() {
-            self.last_login = index;
+            self.last_login = Some(index);
         }
     }
 

@@ -15,6 +15,13 @@
 //! | An older put, which some run spans without holding it | Dropped, because it was compacted | Dropped |
 //! | Any other older put | Taken, and marked [`Record::may_be_compacted`] if it is from an orphan | Dropped |
 //! | A deletion | Taken | Taken if it was compacted, and a faulty tree would otherwise keep its key |
+//!
+//! An outdated page can hide a hole. So before that, a hole is added around each candidate that the tree should have:
+//!
+//! | Candidate | After the last compaction | Older |
+//! |---|---|---|
+//! | A put | Belongs in the tree | Belongs there if it is its key's newest record, and no run spans it without holding it |
+//! | A deletion | Belongs there if it is from a [trusted tree](Place::TrustedTree) | Does not |
 
 use std::collections::BTreeMap;
 
@@ -45,18 +52,24 @@ struct Candidate {
 impl Candidate {
     /// Counts another copy of the record, and keeps the one that is more likely to be intact.
     fn add_copy(&mut self, copy: Record) {
+        let earlier_copies = self.copies;
         self.copies += 1;
-        if copy.may_be_damaged || self.record.has_same_content(&copy) {
+
+        let contradicts_record = !copy.may_be_damaged && !self.record.has_same_content(&copy);
+        if !contradicts_record {
             return;
         }
 
-        // The copies differ, and the new one looks intact.
-        if self.record.may_be_damaged {
-            // With more than two copies, the earlier doubt may have come from a difference that is still unexplained.
-            self.record = Record { may_be_damaged: self.copies > 2, ..copy };
-        } else {
+        // Both look intact, so either may be the damaged one.
+        if !self.record.may_be_damaged {
             self.record.may_be_damaged = true;
+            return;
         }
+
+        // A single earlier copy is suspect because of its own bytes, which explains the difference. Several may be suspect
+        // because they contradict each other, and the new copy does not settle that.
+        let is_still_in_doubt = earlier_copies > 1;
+        self.record = Record { may_be_damaged: is_still_in_doubt, ..copy };
     }
 
     /// Returns whether this is a put that the compaction up to the revision `compacted` has reached.
@@ -138,7 +151,7 @@ impl Search {
         }
     }
 
-    /// Adds a hole to the tree wherever it lacks a candidate that it should have. An outdated page can hide such holes.
+    /// Adds a hole to the tree wherever it lacks a candidate that it should have. See the second table of this file.
     pub fn add_hidden_holes(&self, tree: &mut KeyTree, trees: &Trees) {
         let compacted = self.compacted(trees);
         let spans = self.runs.spans();
@@ -161,7 +174,7 @@ impl Search {
         }
     }
 
-    /// Returns the records of the tree together with the candidates that the table at the top of this file takes.
+    /// Returns the records of the tree together with the candidates that the first table of this file takes.
     pub fn fill(self, mut tree: KeyTree, trees: &Trees) -> History {
         let compacted = self.compacted(trees);
         let spans = self.runs.spans();
@@ -213,14 +226,20 @@ fn remaining_gaps(tree: &KeyTree, found: &BTreeMap<Revision, Record>, spans: &Sp
         let found_in_hole = found.range(hole_start..hole_end).map(|(revision, _)| *revision);
         let mut before = hole_start;
         for after in found_in_hole.chain([hole_end]) {
-            // If `after` begins a transaction, the rest of the previous one may be missing, unless there was none.
-            let leaves_no_room = follows(before, after) && (after.sub > 0 || before == START);
             let were_neighbours = spans.one_covers(before, after);
-            if !leaves_no_room && !were_neighbours {
+            if has_room_between(before, after) && !were_neighbours {
                 gaps.push(Gap::between(before, after));
             }
             before = after;
         }
     }
     merge(gaps)
+}
+
+/// Returns whether a record can have had a revision between these two.
+fn has_room_between(before: Revision, after: Revision) -> bool {
+    // A transaction numbers its records with `sub`, from 0, and nothing shows which is its last. So 7.1 directly follows
+    // 7.0, but 8.0 may follow a lost 7.1.
+    let may_lack_end_of_transaction = after.sub == 0 && before != START;
+    !follows(before, after) || may_lack_end_of_transaction
 }

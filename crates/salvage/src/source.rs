@@ -161,23 +161,25 @@ impl Source {
             log.add_broken_copy(name, reader, report);
         }
 
-        let is_restored = is_restored(&database, &self.snapshots);
+        let is_restored = was_written_by_restore(&database, &self.snapshots);
         if is_restored && database.root == RootSource::Search {
             let text = "the root that was found may be from before the restore of this member, so later changes to users, roles \
                         and leases may be missing";
             report.add(Finding::doubt(Code::FilesDisagree, text));
         }
-        if is_restored && log.starts_empty() {
-            let text = "the WAL was ignored, because it appears to be older than the restore that wrote the database";
-            report.add(Finding::doubt(Code::FilesDisagree, text));
-            log = Log::read(Vec::new(), report);
-        } else if database.root == RootSource::OtherMeta
-            && log.starts_empty()
-            && self.snapshots.iter().any(|snapshot| snapshot.term == 1)
-        {
-            let text = "the WAL was applied, but it may be older than the restore that wrote the database. If the member has not \
-                        run since that restore, restore again instead";
-            report.add(Finding::doubt(Code::FilesDisagree, text));
+
+        match wal_age(&log, &database, &self.snapshots) {
+            WalAge::Current => {}
+            WalAge::MayPrecedeRestore => {
+                let text = "the WAL was applied, but it may be older than the restore that wrote the database. If the member has not \
+                            run since that restore, restore again instead";
+                report.add(Finding::doubt(Code::FilesDisagree, text));
+            }
+            WalAge::PrecedesRestore => {
+                let text = "the WAL was ignored, because it appears to be older than the restore that wrote the database";
+                report.add(Finding::doubt(Code::FilesDisagree, text));
+                log = Log::read(Vec::new(), report);
+            }
         }
 
         self.snapshots.into_iter().for_each(|position| log.add_snapshot_file(position));
@@ -185,15 +187,45 @@ impl Source {
     }
 }
 
-/// Returns whether a restore wrote the database. Term 1 has no requests, so only a restore leaves keys in it.
-fn is_restored(database: &Database, snapshots: &[LogPosition]) -> bool {
-    let is_in_first_term = |position: &LogPosition| position.term == 1;
+/// Whether the WAL is left over from before a restore. Replaying such a WAL would undo the restore.
+enum WalAge {
+    Current,
+    MayPrecedeRestore,
+    PrecedesRestore,
+}
 
+/// The first row that applies decides:
+///
+/// | Evidence | The WAL |
+/// |---|---|
+/// | The WAL does not begin with an empty database | Is taken as current |
+/// | A restore wrote the database | Precedes the restore |
+/// | A restore wrote a `.snap` file, and the database's newest meta page may be lost | May precede the restore |
+/// | Otherwise | Is taken as current |
+fn wal_age(log: &Log, database: &Database, snapshots: &[LogPosition]) -> WalAge {
+    if !log.starts_empty() {
+        WalAge::Current
+    } else if was_written_by_restore(database, snapshots) {
+        WalAge::PrecedesRestore
+    } else if database.root == RootSource::OtherMeta && snapshots.iter().any(is_in_first_term) {
+        WalAge::MayPrecedeRestore
+    } else {
+        WalAge::Current
+    }
+}
+
+/// The first elected leader has term 2. Term 1 has no requests, so only a restore leaves keys or a `.snap` file in it.
+fn is_in_first_term(position: &LogPosition) -> bool {
+    position.term == 1
+}
+
+fn was_written_by_restore(database: &Database, snapshots: &[LogPosition]) -> bool {
     // A restored file also holds roots of the old cluster, so the restore's `.snap` file counts if no meta page leads to
     // a root.
     let newest_snapshot = match database.root {
         RootSource::Search | RootSource::Lost => snapshots.iter().max_by_key(|snapshot| snapshot.index),
         RootSource::NewestMeta | RootSource::OtherMeta => None,
     };
-    database.last_revision() > 1 && database.position.iter().chain(newest_snapshot).any(is_in_first_term)
+    let has_records = database.last_revision() > 1;
+    has_records && database.position.iter().chain(newest_snapshot).any(is_in_first_term)
 }

@@ -103,7 +103,8 @@ impl Model<'_> {
     /// Returns whether the user who sent a request has the permissions for it.
     fn permits(&self, request: &InternalRaftRequest, operations: &[RequestOp]) -> Verdict {
         // Only the users and roles after the last change are known.
-        let knows_users = self.index > self.evidence.survey.last_auth_change && self.auth.is_enabled();
+        let follows_last_change = self.evidence.survey.last_auth_change.is_none_or(|last| self.index > last);
+        let knows_users = follows_last_change && self.auth.is_enabled();
         let Some(header) = request.header.as_ref().filter(|header| !header.username.is_empty()) else {
             return Verdict { holds: false, is_guess: !knows_users };
         };

@@ -38,7 +38,10 @@ impl Model<'_> {
         assert_eq!(index, self.index + 1, "missing entries must have been noted");
         let own_anchor = self.next_anchor().filter(|anchor| anchor.index == index && anchor.put.is_some());
         if let Some(anchor) = own_anchor {
-            self.close_interval(anchor, anchor.revision - 1);
+            let before_entry = anchor.revision - 1;
+            self.close_interval(anchor, before_entry);
+            self.revision = before_entry;
+            self.open_interval(anchor.revision);
         }
 
         self.index = index;
@@ -59,27 +62,31 @@ impl Model<'_> {
         Ok(())
     }
 
-    /// Passes the anchors up to the entry `index`, and notes the entries up to it that the log lacks.
+    /// Moves to just after the entry `index`, and notes the entries up to it that the log lacks.
     fn advance_to(&mut self, index: u64) {
+        // An anchor with a put is passed together with its entry, so only the end of the database can be left.
         while let Some(anchor) = self.next_anchor().filter(|anchor| anchor.index <= index) {
             self.skip_to(anchor.index);
-            self.close_interval(anchor, anchor.revision);
+            self.pass_end_of_database(anchor);
         }
         self.skip_to(index);
     }
 
     /// Treats the entries after the last followed one and up to `index` as lost.
     fn skip_to(&mut self, index: u64) {
-        if index <= self.index {
-            return;
+        if index > self.index {
+            self.index = index;
+            self.note_lost_entries();
         }
+    }
 
-        self.index = index;
+    /// Notes that the log lacks one or more entries, of which the last is `self.index`.
+    fn note_lost_entries(&mut self) {
         self.interval_mut().has_missing_entries = true;
         self.note_missed_writes(self.revision);
 
         // The database lacks the effects of these entries too.
-        if index > self.evidence.database.applied() {
+        if self.index > self.evidence.database.applied() {
             self.unapplied_until = self.revision;
             // Leave a revision for the lost entries, so that earlier and later states can be told apart.
             self.revision += 1;
@@ -87,19 +94,36 @@ impl Model<'_> {
     }
 
     /// Notes that the model may have missed writes to any key up to `revision`.
+    ///
+    /// This can lower the limits. Lost entries set them to the model's own count, which guesses may have raised too far,
+    /// and the next anchor replaces that with the true revision.
     fn note_missed_writes(&mut self, revision: i64) {
         self.uncertain_until = revision;
         self.unlogged_until = revision;
         self.knows_all_keys = false;
     }
 
-    /// Ends the open interval at `anchor`, and opens the next. `true_revision` is that of the store at this point.
+    /// Passes the anchor of the last entry that the database has applied.
+    fn pass_end_of_database(&mut self, anchor: Anchor) {
+        // If the log certainly created more revisions than the database holds, the database's last pages are outdated.
+        let is_anchor_outdated = self.knows_revision() && self.revision > anchor.revision;
+
+        self.close_interval(anchor, anchor.revision);
+        if !is_anchor_outdated {
+            self.revision = anchor.revision;
+        }
+        self.open_interval(self.revision);
+
+        // The model starts just before the log's first entry. If the database ends earlier, the entries between are lost.
+        if anchor.index < self.index {
+            self.note_lost_entries();
+        }
+    }
+
+    /// Ends the open interval at `anchor`. `true_revision` is that of the store at this point.
     fn close_interval(&mut self, anchor: Anchor, true_revision: i64) {
         assert_eq!(self.next_anchor(), Some(anchor), "anchors must be passed in order");
-        let is_end_of_database = anchor.put.is_none();
         let surplus = self.revision - true_revision;
-        // If the log certainly created more revisions than the database holds, the database's last pages are outdated.
-        let is_anchor_outdated = is_end_of_database && self.knows_revision() && surplus > 0;
 
         let interval = self.interval_mut();
         interval.until = anchor.revision;
@@ -109,20 +133,12 @@ impl Model<'_> {
         }
 
         self.merge_records_until(true_revision);
-        if !is_anchor_outdated {
-            self.revision = true_revision;
-        }
-
         self.anchors_passed += 1;
-        let after = self.revision.max(anchor.revision);
-        self.intervals.push(Interval { after, until: OPEN_END, is_anchored: true, ..Interval::default() });
+    }
 
-        // The model starts just before the log's first entry. If the database ends earlier, the entries between are lost.
-        if is_end_of_database && anchor.index < self.index {
-            let before_log = self.index;
-            self.index = anchor.index;
-            self.skip_to(before_log);
-        }
+    /// Opens the interval that follows the revision `after` of an anchor.
+    fn open_interval(&mut self, after: i64) {
+        self.intervals.push(Interval { after, until: OPEN_END, is_anchored: true, ..Interval::default() });
     }
 
     /// Sets each key to its surviving records up to `revision`, which override what the entries have made of it.

@@ -54,6 +54,9 @@ impl Interval {
         if self.lacks_writes() {
             return false;
         }
+
+        // Without a guess, a surplus does not count against the entries. They cannot overrun the put of an anchor (see
+        // `has_free_revision`), so either the interval's start was estimated, or the database's last pages are outdated.
         if !self.has_guess() {
             return true;
         }

@@ -152,9 +152,8 @@ impl Model<'_> {
             KeyRange::Single(name) => vec![name.clone()],
             KeyRange::Span(..) | KeyRange::From(_) => self.keys_in(range).cloned().collect(),
         };
-        let is_one_known_key = matches!(range, KeyRange::Single(name) if self.keys.contains_key(name));
-        let may_cover_unknown_keys = !is_one_known_key && !self.knows_all_keys && !self.has_merged_all_keys();
-
+        // This must precede the deletion, which makes a single key known.
+        let may_cover_unknown_keys = self.may_cover_unknown_keys(range);
         let deleted = self.delete_all(names, Selection::All, write);
 
         // Even if the key was unknown, it is now known not to exist.
@@ -163,12 +162,19 @@ impl Model<'_> {
             self.keys.entry(Bytes::copy_from_slice(name)).or_insert(absent);
         }
 
-        // Clients mostly delete keys that exist, so in doubt there was one.
-        if !deleted.holds && (may_cover_unknown_keys || deleted.is_guess) {
-            Verdict::guess(true)
-        } else {
-            deleted
+        if deleted.holds {
+            return deleted;
         }
+
+        // The model has found no key. Clients mostly delete keys that exist, so in doubt there was one.
+        let is_in_doubt = may_cover_unknown_keys || deleted.is_guess;
+        if is_in_doubt { Verdict::guess(true) } else { Verdict::FALSE }
+    }
+
+    /// Returns whether `range` may hold an existing key that the model has never seen.
+    fn may_cover_unknown_keys(&self, range: &KeyRange) -> bool {
+        let is_one_known_key = matches!(range, KeyRange::Single(name) if self.keys.contains_key(name));
+        !is_one_known_key && !self.knows_all_keys && !self.has_merged_all_keys()
     }
 
     /// Returns whether the records have supplied every existing key. A history without gaps has done so once the model
@@ -186,7 +192,8 @@ impl Model<'_> {
         let names = self.attached.remove(&lease).unwrap_or_default();
         let deleted = self.delete_all(names, Selection::AttachedTo { lease }, write);
 
-        // The lease may have had keys that the model does not know.
+        // The lease may have had keys that the model does not know. Unlike in `delete_range`, the guess is that it had
+        // none. `has_merged_all_keys` could therefore only remove the doubt, and would not change the answer.
         if !deleted.holds && !self.knows_all_keys { Verdict::guess(false) } else { deleted }
     }
 
@@ -216,20 +223,30 @@ impl Model<'_> {
             key.current = Some(self.deletion(write));
         }
 
-        if let Some(result @ State { put: Some(put), .. }) = key.result {
-            // `result` may be older than the put that attached the key to the revoked lease, so either state can select it.
-            let is_selected = deleted.holds || selection.includes(put);
-            if is_selected && (write.may_be_lost || !self.is_live_record(result)) {
-                key.result = Some(self.deletion(write));
-            }
+        // `result` may be older than the put that attached the key to the revoked lease, so either state can select it.
+        if let Some(result @ State { put: Some(put), .. }) = key.result
+            && (deleted.holds || selection.includes(put))
+            && !self.has_record_of_deletion(result, write)
+        {
+            key.result = Some(self.deletion(write));
         }
 
-        let exists = |state: Option<State>| state.is_some_and(|state| state.put.is_some());
-        if !exists(key.current) && !exists(key.result) && self.is_certain(key.current) {
+        // Range deletions visit only the keys in `undeleted`, so a key stays there while it may still exist.
+        if self.is_certainly_deleted(key) {
             self.undeleted.remove(&name);
         }
         self.keys.insert(name, key);
         deleted
+    }
+
+    /// Returns whether the database must have its own record of it, if `write` has deleted a key that was in `state`.
+    fn has_record_of_deletion(&self, state: State, write: Write) -> bool {
+        !write.may_be_lost && self.is_live_record(state)
+    }
+
+    fn is_certainly_deleted(&self, key: Key) -> bool {
+        let exists = |state: Option<State>| state.is_some_and(|state| state.put.is_some());
+        !exists(key.current) && !exists(key.result) && self.is_certain(key.current)
     }
 
     /// Returns the state of a key that the current entry deletes.

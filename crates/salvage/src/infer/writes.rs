@@ -123,7 +123,9 @@ impl Model<'_> {
             self.is_auth_enabled = request.auth_enable.is_some();
         }
         // Those requests can fail. From the last change on, `self.auth` has the true outcome, unless it is damaged.
-        if self.index >= self.evidence.survey.last_auth_change && self.evidence.database.has_complete_auth() {
+        let has_reached_last_change =
+            self.evidence.survey.last_auth_change.is_none_or(|last| self.index >= last);
+        if has_reached_last_change && self.evidence.database.has_complete_auth() {
             self.is_auth_enabled = self.auth.is_enabled();
         }
 

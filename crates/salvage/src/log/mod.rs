@@ -55,6 +55,15 @@ pub struct Log {
     last_before_damage: Option<u64>,
 }
 
+/// What follows the last record of a segment.
+#[derive(PartialEq, Eq)]
+enum SegmentEnd {
+    /// Preallocated space, as in the segment that a member is writing.
+    Preallocated,
+    /// Nothing. A member truncates a segment to its records only when it starts the next one.
+    Truncated,
+}
+
 /// The damage that was found in the segments, in words for the report.
 #[derive(Default)]
 struct Damage {
@@ -93,7 +102,7 @@ impl Log {
         let mut log = Self::default();
         let mut damage = Damage::default();
         let mut previous: Option<SegmentName> = None;
-        let mut is_last_preallocated = true;
+        let mut last_end = None;
 
         for (name, reader) in segments {
             let file = name.file_name() + suffix;
@@ -101,22 +110,21 @@ impl Log {
                 damage.unreadable.push(format!("the segment before {file} is missing"));
                 log.skip_damage();
             }
-            is_last_preallocated = log.read_segment(&file, reader, &mut damage);
+            last_end = Some(log.read_segment(&file, reader, &mut damage));
             previous = Some(name);
         }
 
         if log.is_after_damage {
             log.doubtful_end = Some("the WAL ends in damage or in a torn write");
-        } else if !is_last_preallocated {
-            // A member truncates a segment to its records only when it starts the next one.
+        } else if last_end == Some(SegmentEnd::Truncated) {
             log.doubtful_end = Some("the last WAL segment is truncated, or the next one is missing");
         }
         damage.report(report);
         log
     }
 
-    /// Adds the records of one segment. Returns whether preallocated space follows them.
-    fn read_segment(&mut self, file: &str, reader: Reader, damage: &mut Damage) -> bool {
+    /// Adds the records of one segment.
+    fn read_segment(&mut self, file: &str, reader: Reader, damage: &mut Damage) -> SegmentEnd {
         let mut bytes = reader.read(0, MAX_SEGMENT_BYTES);
         let end = frames::scan(&mut bytes, |found| match found {
             Found::Entry { entry, is_corrected: true, .. } => {
@@ -154,7 +162,7 @@ impl Log {
         }
 
         self.segments.push(reader);
-        end < bytes.len()
+        if end < bytes.len() { SegmentEnd::Preallocated } else { SegmentEnd::Truncated }
     }
 
     /// Notes that unreadable records follow those that were read so far.
@@ -170,22 +178,34 @@ impl Log {
         if !(1..MAX_INDEX).contains(&new.index) {
             return self.skip_damage();
         }
-        // A committed entry is never replaced. This one is part of a value that holds a copy of a WAL.
-        if self.is_after_damage && new.index <= self.commit.min(self.last().index) {
+
+        // After damage, the scan can resume inside a value that holds a copy of a WAL. A true entry never replaces a
+        // committed one.
+        let replaces_committed_entry = new.index <= self.commit && new.index <= self.last().index;
+        if self.is_after_damage && replaces_committed_entry {
             return;
         }
 
         while self.last().index >= new.index {
             self.entries.pop_last();
         }
+        if self.is_after_damage {
+            self.resume_after_damage(new.term);
+        }
+        self.entries.insert(new.index, (new.term, stored));
+    }
 
-        // The term has changed within the damaged region, so a new leader may have overwritten uncommitted entries there.
+    /// Ends a damaged region, which an entry of `term` follows.
+    fn resume_after_damage(&mut self, term: u64) {
+        self.is_after_damage = false;
+
+        // A leader that was elected within the region may have overwritten the uncommitted entries before it.
         let last = self.last();
-        if self.is_after_damage && last.term != new.term && last.index > self.commit {
+        let has_new_leader = last.term != term;
+        let has_uncommitted_entries = last.index > self.commit;
+        if has_new_leader && has_uncommitted_entries {
             self.maybe_replaced.push(self.commit + 1..=last.index);
         }
-        self.is_after_damage = false;
-        self.entries.insert(new.index, (new.term, stored));
     }
 
     fn add_snapshot(&mut self, snapshot: WalSnapshot) {
@@ -250,6 +270,7 @@ impl Log {
     /// Treats an entry as missing.
     pub fn forget(&mut self, index: u64) {
         self.entries.remove(&index);
+        // At the end of the log, `missing_after` reports only committed entries. This one may have been acknowledged.
         self.commit = self.commit.max(index);
     }
 
