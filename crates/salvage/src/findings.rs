@@ -6,6 +6,7 @@
 //! - An *anchor* is an entry whose revision is known. The entries between two anchors are an *interval*, whose guesses
 //!   are *verified* if they create the right number of revisions.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -88,7 +89,7 @@ pub fn log(evidence: &Evidence, applied: u64, report: &mut Report) -> Result<(),
 }
 
 fn is_only_member(evidence: &Evidence) -> bool {
-    evidence.survey.members.len() == 1
+    evidence.survey.members.as_ref().is_some_and(|members| members.len() == 1)
 }
 
 fn doubtful_end(evidence: &Evidence, applied: u64, report: &mut Report) {
@@ -164,11 +165,11 @@ fn other_members(evidence: &Evidence, applied: u64, report: &mut Report) {
     }
 
     if log.has_segments() {
-        let text = match survey.members.len() {
-            0 => {
+        let text = match survey.members.as_ref().map(BTreeSet::len) {
+            None | Some(0) => {
                 "it is unknown whether the cluster had other members, which may hold newer writes".to_owned()
             }
-            members => format!(
+            Some(members) => format!(
                 "the cluster had {members} members; the others may hold writes that this one never received"
             ),
         };

@@ -134,21 +134,14 @@ pub struct Survey {
     pub cluster_version: Option<Version>,
     /// The highest revision that a request mentions. The new member must not start below it.
     pub highest_revision: i64,
-    /// The members of the cluster after the last entry. Empty if they are unknown.
-    pub members: BTreeSet<u64>,
+    /// The members of the cluster after the last entry. `None` if they are unknown.
+    pub members: Option<BTreeSet<u64>>,
 }
 
 impl Survey {
     /// Reads all entries. Those that cannot be decoded are removed from the log.
     pub fn new(log: &mut Log, database: &Database) -> Result<Self, Error> {
-        let mut survey = Self::default();
-        let parse_id = |key: &Bytes| u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok();
-        survey.members.extend(database.rows(BucketId::Members).filter_map(|(key, _)| parse_id(key)));
-        if survey.members.is_empty()
-            && let Some(state) = &log.conf_state
-        {
-            survey.members.extend(state.voters.iter().chain(&state.learners));
-        }
+        let mut survey = Self { members: initial_members(log, database), ..Self::default() };
 
         for index in log.indexes().collect::<Vec<_>>() {
             let entry = log.entry(index)?;
@@ -166,10 +159,11 @@ impl Survey {
     }
 
     fn add_conf_change(&mut self, entry: &Entry) {
+        let Some(members) = &mut self.members else { return };
         let Ok(change) = raftpb::ConfChange::decode(entry.data.clone()) else { return };
         match ConfChange::decode(&change) {
-            Ok(ConfChange::Add(member)) => drop(self.members.insert(member.id.0)),
-            Ok(ConfChange::Remove(MemberId(id))) => drop(self.members.remove(&id)),
+            Ok(ConfChange::Add(member)) => drop(members.insert(member.id.0)),
+            Ok(ConfChange::Remove(MemberId(id))) => drop(members.remove(&id)),
             _ => {}
         }
     }
@@ -254,4 +248,23 @@ impl Survey {
         let is_anonymous = request.header.as_ref().is_none_or(|header| header.username.is_empty());
         is_anonymous && self.auth_switches.last().is_some_and(|switch| switch.enables)
     }
+}
+
+/// Returns the members to which the log's configuration changes are applied, or `None` if no source has all of them.
+fn initial_members(log: &Log, database: &Database) -> Option<BTreeSet<u64>> {
+    let parse_id = |key: &Bytes| u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok();
+    let stored: BTreeSet<_> = database.rows(BucketId::Members).filter_map(|(key, _)| parse_id(key)).collect();
+    if database.is_complete(BucketId::Members) && !stored.is_empty() {
+        return Some(stored);
+    }
+
+    if let Some(state) = &log.conf_state
+        && !state.voters.is_empty()
+    {
+        return Some(state.voters.iter().chain(&state.learners).copied().collect());
+    }
+
+    // A cluster's first entries add its first members.
+    let has_every_entry = log.term_of(1).is_some() && log.missing_after(0).is_empty();
+    if has_every_entry { Some(BTreeSet::new()) } else { None }
 }

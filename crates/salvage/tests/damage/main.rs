@@ -440,6 +440,16 @@ fn a_flipped_bit_does_not_disable_authentication() {
 }
 
 #[test]
+fn one_surviving_member_addition_does_not_pass_for_a_single_member() {
+    let mut workload = Workload::mixed(23, 120, false);
+    let index = workload.entries.len() as u64 + 1;
+    workload.entries.push(types::Entry { index, term: 2, ..workload.entries[0].clone() });
+
+    let salvaged = Files { db: None, ..purged(&workload.files(1)) }.salvage();
+    assert!(doubts(&salvaged).contains(&Code::OtherMembers), "{:?}", salvaged.report);
+}
+
+#[test]
 fn garbage_causes_no_panic() {
     let mut workload = Workload::mixed(12, 320, true);
     let sound = workload.files(30);
