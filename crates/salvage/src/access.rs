@@ -7,7 +7,7 @@
 use auth::AuthStore;
 use backend::{Backend, BucketId, Change, schema};
 
-use crate::database::RootSource;
+use crate::database::{AUTH_BUCKETS, RootSource};
 use crate::output::commit;
 use crate::report::{Auth, Code, Finding, Report};
 use crate::{Error, Evidence, Method};
@@ -30,7 +30,10 @@ pub fn settle(
         return Ok(Auth::Locked);
     }
 
-    if method != Method::ReplayAll && !evidence.database.has_complete_auth() {
+    let database = &evidence.database;
+    let is_damaged =
+        !database.has_complete_auth() || AUTH_BUCKETS.iter().any(|bucket| database.fails_checksum(*bucket));
+    if method != Method::ReplayAll && is_damaged {
         report.add(Finding::doubt(
             Code::AuthLost,
             "the list of users or roles is damaged, so some may be lost",
@@ -109,7 +112,7 @@ fn may_have_been_enabled(evidence: &Evidence, store: &AuthStore) -> bool {
     // A root page that was found by a search may be of any age.
     let may_be_outdated =
         database.root == RootSource::Search && database.history.reattached > 0 && !log.has_segments();
-    let is_setting_lost = !database.is_complete(BucketId::Auth);
+    let is_setting_lost = !database.is_complete(BucketId::Auth) || database.fails_checksum(BucketId::Auth);
     let was_enabled_last = last_switch.is_some_and(|switch| switch.enables);
     // A login needs authentication to be enabled.
     let has_later_login =

@@ -24,6 +24,8 @@ use crate::records::{FIRST_REVISION, Gap, MAX_REVISION, OPEN_END};
 pub struct Table {
     pub rows: BTreeMap<Bytes, Bytes>,
     pub is_complete: bool,
+    /// The pages that hold the rows.
+    leaves: BTreeSet<PageId>,
 }
 
 /// How the root was found.
@@ -53,6 +55,7 @@ pub struct Database {
     pub history: History,
     pub tables: BTreeMap<BucketId, Table>,
     pub damaged_pages: BTreeSet<PageId>,
+    failing_checksums: BTreeSet<PageId>,
     /// For a snapshot file, whether it matches the checksum at its end.
     pub matches_checksum: Option<bool>,
     /// Whether pages were left unread, because they claim to overlap each other.
@@ -213,6 +216,7 @@ impl Database {
         }
 
         database.damaged_pages = damaged;
+        database.failing_checksums = trees.failing_checksums;
         database.is_partly_unread = pages.is_exhausted();
         Self { reader: Some(reader), ..database }
     }
@@ -241,6 +245,11 @@ impl Database {
         self.tables.get(&bucket).is_some_and(|table| table.is_complete)
     }
 
+    /// Returns whether a page of the bucket fails its checksum. Its rows may then be wrong, even if all are readable.
+    pub fn fails_checksum(&self, bucket: BucketId) -> bool {
+        self.tables.get(&bucket).is_some_and(|table| !table.leaves.is_disjoint(&self.failing_checksums))
+    }
+
     pub fn has_complete_auth(&self) -> bool {
         AUTH_BUCKETS.iter().all(|bucket| self.is_complete(*bucket))
     }
@@ -263,8 +272,9 @@ fn search_root(pages: &Pages<'_>) -> Option<Root> {
 fn read_table(pages: &Pages<'_>, id: BucketId, tree: Option<&Tree>, damaged: &mut BTreeSet<PageId>) -> Table {
     // etcd creates every bucket at its first start, so a missing bucket is a lost bucket.
     let Some(tree) = tree else { return Table::default() };
-    let mut table = Table { rows: BTreeMap::new(), is_complete: true };
+    let mut table = Table { is_complete: true, ..Table::default() };
     pages.walk(tree, |leaf| {
+        table.leaves.insert(leaf.id);
         for element in &leaf.elements {
             match element {
                 Some(row)

@@ -450,6 +450,24 @@ fn one_surviving_member_addition_does_not_pass_for_a_single_member() {
 }
 
 #[test]
+fn a_failing_page_checksum_casts_doubt_on_authentication() {
+    let mut workload = Workload::mixed(24, 20, false);
+    workload.enable_auth();
+    let sound = without_wal(&workload.files(0));
+
+    // Both changes leave valid records.
+    let name = b"authEnabled";
+    let mut disabled = sound.clone();
+    sound.find(name).into_iter().for_each(|offset| disabled.db()[offset + name.len()] = 0);
+    assert_eq!(disabled.salvage().report.auth, Auth::Locked);
+
+    let name = b"authRevision";
+    let mut changed = sound.clone();
+    sound.find(name).into_iter().for_each(|offset| changed.db()[offset + name.len() + 7] ^= 64);
+    assert!(doubts(&changed.salvage()).contains(&Code::AuthLost));
+}
+
+#[test]
 fn garbage_causes_no_panic() {
     let mut workload = Workload::mixed(12, 320, true);
     let sound = workload.files(30);
