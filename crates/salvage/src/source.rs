@@ -19,7 +19,7 @@ use crate::report::{Code, Finding, Report};
 pub struct Source {
     database: Option<Reader>,
     /// The newest database that the leader has sent and the member has not installed.
-    received: Option<(PathBuf, Reader)>,
+    received: Option<Received>,
     /// The positions in the names of the `.snap` files.
     snapshots: Vec<LogPosition>,
     segments: Vec<(SegmentName, Reader)>,
@@ -29,6 +29,13 @@ pub struct Source {
     kept: Vec<PathBuf>,
     pub(crate) offline_auth_revision: Option<u64>,
     locks: Vec<Arc<dyn File>>,
+}
+
+struct Received {
+    path: PathBuf,
+    /// The last applied entry, according to the file's name.
+    index: u64,
+    reader: Reader,
 }
 
 fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> Error + 'a {
@@ -85,9 +92,11 @@ impl Source {
         if names.iter().any(|name| name == "db") {
             self.database = Some(self.open_database(disk, &snap_dir.join("db"))?);
         }
-        if let Some(name) = names.iter().rfind(|name| wal::snap::parse_db_file_name(name).is_some()) {
+        let mut received = names.iter().filter_map(|name| Some((name, wal::snap::parse_db_file_name(name)?)));
+        if let Some((name, index)) = received.next_back() {
             let path = snap_dir.join(name);
-            self.received = Some((path.clone(), self.open_database(disk, &path)?));
+            let reader = self.open_database(disk, &path)?;
+            self.received = Some(Received { path, index, reader });
         }
         Ok(())
     }
@@ -137,7 +146,7 @@ impl Source {
     /// Reads all files. They stay locked until the third result is dropped.
     pub(crate) fn read(self, report: &mut Report) -> (Database, Log, Vec<Arc<dyn File>>) {
         let mut database = self.database.map_or_else(Database::missing, Database::read);
-        if let Some((path, reader)) = self.received {
+        if let Some(Received { path, index, reader }) = self.received {
             let received = Database::read(reader);
             // A database whose root is lost has no index, but its records may still be newer.
             if received.applied() > database.applied() && received.last_revision() >= database.last_revision()
@@ -146,6 +155,12 @@ impl Source {
                     format!("{} is newer than the member's database, and was used instead", path.display());
                 report.add(Finding::note(Code::Rebuilt, text));
                 database = received;
+            } else if index > database.applied() {
+                let text = format!(
+                    "{} may be newer than the member's database, but was not used; if keys are missing, salvage that file too",
+                    path.display()
+                );
+                report.add(Finding::doubt(Code::DatabaseDamaged, text));
             }
         }
         for path in &self.kept {

@@ -491,6 +491,17 @@ fn an_alarm_from_before_the_wal_rejects_puts_until_it_is_disarmed() {
 }
 
 #[test]
+fn a_newer_received_database_that_is_unusable_raises_a_doubt() {
+    let files = Workload::mixed(26, 20, false).files(0);
+    for (index, expected) in [(10, VERIFIED), (500, &[Code::DatabaseDamaged][..])] {
+        let disk = files.disk();
+        let path = Path::new("d").join(wal::snap::db_file_name(index));
+        disk.open(&path, env::OpenMode::CreateNew(0o600)).unwrap();
+        assert_eq!(doubts(&support::salvage(disk).unwrap()), expected);
+    }
+}
+
+#[test]
 fn garbage_causes_no_panic() {
     let mut workload = Workload::mixed(12, 320, true);
     let sound = workload.files(30);
