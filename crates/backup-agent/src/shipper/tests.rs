@@ -13,6 +13,7 @@ use super::*;
 use crate::MemberSetup;
 use crate::chunker::{Chunker, Next};
 use crate::host::tests::IsolatedHost;
+use crate::maintenance::Maintenance;
 use crate::status::tests::TestClock;
 use crate::worker::Worker;
 
@@ -246,4 +247,23 @@ async fn a_member_does_not_attach_while_its_origin_is_unreadable() {
 
     let mut contact = LeaderContact::new(member.shipping.host.clone());
     assert!(matches!(member.shipping.attach(&mut contact).await, Err(ShippingError::Record(_))));
+}
+
+#[tokio::test]
+async fn entries_that_wait_for_the_wal_do_not_pass_for_uploaded() {
+    let member = Stalled::new();
+    let shipping = &member.shipping;
+    let mut state = ClaimState {
+        claim: Claim::new(1, 0, Shipper::default(), Duration::ZERO),
+        contact: LeaderContact::new(shipping.host.clone()),
+        manifest: Manifest { archive: String::new(), cluster: ClusterId(7), created: Moment(1) },
+        last_log: Moment::default(),
+    };
+    let mut chunker = chunker();
+    let mut maintenance = Maintenance::new(shipping, None);
+    let mut contact = LeaderContact::new(shipping.host.clone());
+    let times = Mutex::default();
+
+    let shipped = shipping.store_next(&mut state, &mut chunker, &mut maintenance, &times, &mut contact).await;
+    assert!(matches!(shipped, Ok(upload::Shipped::Unreadable)));
 }

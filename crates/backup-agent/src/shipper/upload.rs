@@ -35,13 +35,15 @@ use crate::maintenance::Maintenance;
 use crate::status::Operation;
 
 /// The result of one attempt to upload entries.
-enum Shipped {
+pub(super) enum Shipped {
     /// More entries are already waiting.
     Partial,
     /// All waiting entries were uploaded.
     All,
     /// There was nothing to upload.
     Nothing,
+    /// Entries are waiting, but cannot be read from the WAL yet.
+    Unreadable,
 }
 
 /// Whether this member still holds the claim after a renewal.
@@ -116,7 +118,7 @@ impl Shipping {
                 next_upload = now + self.options.interval;
                 match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await {
                     Ok(Shipped::Partial) => next_upload = now,
-                    Ok(Shipped::All | Shipped::Nothing) => {}
+                    Ok(Shipped::All | Shipped::Nothing | Shipped::Unreadable) => {}
                     Err(error) if error.is_outage() => {
                         self.reporter.report_error(Operation::Log, &error.to_string())
                     }
@@ -140,6 +142,11 @@ impl Shipping {
             match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await? {
                 Shipped::Partial | Shipped::All => self.report_pending(&chunker),
                 Shipped::Nothing => break,
+                Shipped::Unreadable => {
+                    log::warn!("stopping before the last log entries are in the backup archive, because they cannot be read from the WAL; the next member that ships backups continues from here",
+                        "url" => self.options.store.url(), "last-stored-index" => chunker.stored.index);
+                    break;
+                }
             }
 
             if empty_timeline != Some(chunker.stored) {
@@ -304,7 +311,7 @@ impl Shipping {
     }
 
     /// Uploads the next chunk of entries, if there is one.
-    async fn store_next(
+    pub(super) async fn store_next(
         &self,
         state: &mut ClaimState,
         chunker: &mut Chunker,
@@ -323,7 +330,7 @@ impl Shipping {
                 self.reporter.set_lag(Duration::ZERO);
                 return Ok(Shipped::Nothing);
             }
-            Next::Later => return Ok(Shipped::Nothing),
+            Next::Later => return Ok(Shipped::Unreadable),
             Next::Gap(first, last) => {
                 self.reporter.report_gap(first, last);
                 maintenance.require_full_backup(last);
