@@ -26,6 +26,7 @@ use types::{Entry, LogPosition};
 use crate::completeness::Completeness;
 use crate::entry_times::EntryTimes;
 use crate::shipper::Shipping;
+use crate::status::Operation;
 use crate::tap::Batch;
 
 /// The approximate maximum size of the entries in one chunk, in bytes.
@@ -34,6 +35,8 @@ const CHUNK_BYTES: usize = 8 << 20;
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A time that is less precise than this many milliseconds is archived as a range.
 const PRECISION_MS: u64 = 2000;
+/// The term in the position of an entry that was not read. No entry has this term.
+pub(crate) const UNKNOWN_TERM: u64 = 0;
 
 /// Tracks the position in the archive, and builds the next chunk.
 pub struct Chunker {
@@ -128,6 +131,11 @@ impl Chunker {
     /// # Errors
     /// Fails if the chunk cannot be encrypted.
     pub fn next(&mut self, shipping: &Shipping, times: &mut EntryTimes) -> Result<Next, AgeError> {
+        // The entries after a gap cannot be restored until a full backup follows it, which clears this error.
+        if shipping.reporter.error(Operation::Gap).is_some() {
+            self.completeness.suspend();
+        }
+
         if self.chunk.is_some() {
             return Ok(Next::Chunk);
         }
@@ -210,7 +218,7 @@ impl Chunker {
         }
 
         self.missing = None;
-        self.stored = LogPosition { index: last, term: 0 };
+        self.stored = LogPosition { index: last, term: UNKNOWN_TERM };
         Ok(Next::Gap(first, last))
     }
 

@@ -98,12 +98,15 @@ pub struct AuthSwitch {
     pub enables: bool,
 }
 
-/// Facts about all requests in the log.
+/// Facts about all requests in the log. An *entry* is given by its index, and lists of entries are in log order.
+///
+/// A *fingerprint* is a hash that stands for a key and a value, so that the values need not stay in memory.
 #[derive(Default)]
 pub struct Survey {
     /// The entry that holds each put, by fingerprint. It is `None` if several entries hold the same put.
     pub puts: HashMap<u64, Option<u64>>,
     /// The first and last entry that put a value of some length under some key, by the fingerprint of key and length.
+    /// A damaged value no longer matches its own fingerprint, but still matches this one.
     pub value_lengths: HashMap<u64, RangeInclusive<u64>>,
     /// The keys of puts with `ignore_value`, whose stored values match no request.
     pub kept_values: HashSet<Bytes>,
@@ -112,36 +115,33 @@ pub struct Survey {
     pub leases: Vec<LeaseChange>,
     /// The entries that change auth data or the cluster version.
     pub settings: Vec<u64>,
-    pub last_auth_change: u64,
+
+    /// The last entry that changes auth data: users, roles, or whether authentication is enabled.
+    pub last_auth_change: Option<u64>,
     pub auth_switches: Vec<AuthSwitch>,
-    /// The last login, which shows that authentication was enabled at that entry.
-    pub last_login: u64,
-    /// The highest auth revision with which a request was sent. It counts the changes to users and roles.
+    /// The last entry with a login, which shows that authentication was enabled at that point.
+    pub last_login: Option<u64>,
+    /// The highest auth revision with which a request was sent. It counts the changes to users and roles, from 0.
     pub highest_auth_revision: u64,
     /// The entries that write without credentials after an entry that enabled authentication.
     pub anonymous_writes: Vec<u64>,
-    /// The last such entry that changes users or roles.
+    /// The last entry that changes auth data without credentials after an entry that enabled authentication.
     pub last_anonymous_auth_change: Option<u64>,
-    /// The alarms that an entry raises, as member and type.
-    pub raised_alarms: HashSet<(u64, i32)>,
+
+    /// For each alarm, as member and type, whether the log first raises or first disarms it.
+    pub first_alarm_actions: HashMap<(u64, i32), AlarmAction>,
+    /// The last cluster version that an entry sets.
     pub cluster_version: Option<Version>,
-    /// The highest revision that a request mentions.
+    /// The highest revision that a request mentions. The new member must not start below it.
     pub highest_revision: i64,
-    /// The members of the cluster after the last entry. Empty if they are unknown.
-    pub members: BTreeSet<u64>,
+    /// The members of the cluster after the last entry. `None` if they are unknown.
+    pub members: Option<BTreeSet<u64>>,
 }
 
 impl Survey {
     /// Reads all entries. Those that cannot be decoded are removed from the log.
     pub fn new(log: &mut Log, database: &Database) -> Result<Self, Error> {
-        let mut survey = Self::default();
-        let parse_id = |key: &Bytes| u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok();
-        survey.members.extend(database.rows(BucketId::Members).filter_map(|(key, _)| parse_id(key)));
-        if survey.members.is_empty()
-            && let Some(state) = &log.conf_state
-        {
-            survey.members.extend(state.voters.iter().chain(&state.learners));
-        }
+        let mut survey = Self { members: initial_members(log, database), ..Self::default() };
 
         for index in log.indexes().collect::<Vec<_>>() {
             let entry = log.entry(index)?;
@@ -159,10 +159,11 @@ impl Survey {
     }
 
     fn add_conf_change(&mut self, entry: &Entry) {
+        let Some(members) = &mut self.members else { return };
         let Ok(change) = raftpb::ConfChange::decode(entry.data.clone()) else { return };
         match ConfChange::decode(&change) {
-            Ok(ConfChange::Add(member)) => drop(self.members.insert(member.id.0)),
-            Ok(ConfChange::Remove(MemberId(id))) => drop(self.members.remove(&id)),
+            Ok(ConfChange::Add(member)) => drop(members.insert(member.id.0)),
+            Ok(ConfChange::Remove(MemberId(id))) => drop(members.remove(&id)),
             _ => {}
         }
     }
@@ -196,9 +197,10 @@ impl Survey {
             self.cluster_version = Some(version);
         }
         if let Some(alarm) = &request.alarm
-            && alarm.action == AlarmAction::Activate as i32
+            && let Ok(action @ (AlarmAction::Activate | AlarmAction::Deactivate)) =
+                AlarmAction::try_from(alarm.action)
         {
-            self.raised_alarms.insert((alarm.member_id, alarm.alarm));
+            self.first_alarm_actions.entry((alarm.member_id, alarm.alarm)).or_insert(action);
         }
 
         let compared = request.txn.iter().flat_map(|txn| &txn.compare).filter_map(expected_mod_revision);
@@ -226,7 +228,7 @@ impl Survey {
 
     fn add_auth(&mut self, index: u64, request: &InternalRaftRequest) {
         if changes_auth(request) {
-            self.last_auth_change = index;
+            self.last_auth_change = Some(index);
             if self.lacks_credentials(request) {
                 self.last_anonymous_auth_change = Some(index);
             }
@@ -238,7 +240,7 @@ impl Survey {
             self.highest_auth_revision = self.highest_auth_revision.max(header.auth_revision);
         }
         if request.authenticate.is_some() {
-            self.last_login = index;
+            self.last_login = Some(index);
         }
     }
 
@@ -247,4 +249,23 @@ impl Survey {
         let is_anonymous = request.header.as_ref().is_none_or(|header| header.username.is_empty());
         is_anonymous && self.auth_switches.last().is_some_and(|switch| switch.enables)
     }
+}
+
+/// Returns the members to which the log's configuration changes are applied, or `None` if no source has all of them.
+fn initial_members(log: &Log, database: &Database) -> Option<BTreeSet<u64>> {
+    let parse_id = |key: &Bytes| u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok();
+    let stored: BTreeSet<_> = database.rows(BucketId::Members).filter_map(|(key, _)| parse_id(key)).collect();
+    if database.is_complete(BucketId::Members) && !stored.is_empty() {
+        return Some(stored);
+    }
+
+    if let Some(state) = &log.conf_state
+        && !state.voters.is_empty()
+    {
+        return Some(state.voters.iter().chain(&state.learners).copied().collect());
+    }
+
+    // A cluster's first entries add its first members.
+    let has_every_entry = log.term_of(1).is_some() && log.missing_after(0).is_empty();
+    if has_every_entry { Some(BTreeSet::new()) } else { None }
 }

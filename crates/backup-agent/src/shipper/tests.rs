@@ -13,6 +13,7 @@ use super::*;
 use crate::MemberSetup;
 use crate::chunker::{Chunker, Next};
 use crate::host::tests::IsolatedHost;
+use crate::maintenance::Maintenance;
 use crate::status::tests::TestClock;
 use crate::worker::Worker;
 
@@ -21,8 +22,8 @@ const RULES: Rules =
     Rules { compat: CompatVersion::V3_7, persist_checkpoints: false, minimum_ttl_seconds: 2 };
 
 /// A member that has applied the entries up to [`APPLIED`], none of which is in its WAL or its tap.
-struct Stalled {
-    shipping: Shipping,
+pub struct Stalled {
+    pub shipping: Shipping,
     clock: Arc<TestClock>,
     wal: Wal,
     disk: SimDisk,
@@ -35,7 +36,7 @@ fn entries() -> Vec<Entry> {
 }
 
 impl Stalled {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let clock = Arc::new(TestClock::default());
         let archive = tempfile::tempdir().unwrap();
         let sim_disk = SimDisk::new();
@@ -117,6 +118,24 @@ async fn durable_entries_that_the_wal_lacks_cause_a_gap() {
     member.shipping.backend.set_durable_index(APPLIED.index);
     assert!(matches!(member.poll(&mut chunker()), Some(Next::Gap(1, 3))));
     assert_eq!(member.shipping.timeline_start(APPLIED), APPLIED);
+}
+
+#[tokio::test]
+async fn the_restorable_time_waits_for_the_full_backup_after_a_gap() {
+    let member = Stalled::new();
+    member.shipping.backend.set_durable_index(APPLIED.index);
+    let mut chunker = chunker();
+    assert!(matches!(member.poll(&mut chunker), Some(Next::Gap(1, 3))));
+    let mut restorable_until = || {
+        chunker.completeness.confirm(member.shipping.host.wall_clock());
+        assert!(matches!(member.poll(&mut chunker), Some(Next::Nothing)));
+        chunker.completeness.until()
+    };
+
+    member.shipping.reporter.report_gap(1, 3);
+    assert_eq!(restorable_until(), Moment::default());
+    member.shipping.reporter.clear_error(Operation::Gap);
+    assert!(restorable_until() > Moment::default());
 }
 
 #[tokio::test(start_paused = true)]
@@ -228,4 +247,23 @@ async fn a_member_does_not_attach_while_its_origin_is_unreadable() {
 
     let mut contact = LeaderContact::new(member.shipping.host.clone());
     assert!(matches!(member.shipping.attach(&mut contact).await, Err(ShippingError::Record(_))));
+}
+
+#[tokio::test]
+async fn entries_that_wait_for_the_wal_do_not_pass_for_uploaded() {
+    let member = Stalled::new();
+    let shipping = &member.shipping;
+    let mut state = ClaimState {
+        claim: Claim::new(1, 0, Shipper::default(), Duration::ZERO),
+        contact: LeaderContact::new(shipping.host.clone()),
+        manifest: Manifest { archive: String::new(), cluster: ClusterId(7), created: Moment(1) },
+        last_log: Moment::default(),
+    };
+    let mut chunker = chunker();
+    let mut maintenance = Maintenance::new(shipping, None);
+    let mut contact = LeaderContact::new(shipping.host.clone());
+    let times = Mutex::default();
+
+    let shipped = shipping.store_next(&mut state, &mut chunker, &mut maintenance, &times, &mut contact).await;
+    assert!(matches!(shipped, Ok(upload::Shipped::Unreadable)));
 }

@@ -11,6 +11,8 @@ use std::path::Path;
 use bolt::format::{FLAG_BRANCH, PageHeader};
 use bytes::Bytes;
 use env::Random;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use salvage::{Auth, Code, Error, Severity, Source, Span};
 use support::{Files, PAGE, Salvaged, Workload};
 
@@ -436,6 +438,66 @@ fn a_flipped_bit_does_not_disable_authentication() {
         let continued = purged(&files).salvage();
         assert!(replayed.auth.is_enabled() && continued.auth.is_enabled(), "{before}");
         assert!(doubts(&continued).contains(&Code::AuthLost), "{before}");
+    }
+}
+
+#[test]
+fn one_surviving_member_addition_does_not_pass_for_a_single_member() {
+    let mut workload = Workload::mixed(23, 120, false);
+    let index = workload.entries.len() as u64 + 1;
+    workload.entries.push(types::Entry { index, term: 2, ..workload.entries[0].clone() });
+
+    let salvaged = Files { db: None, ..purged(&workload.files(1)) }.salvage();
+    assert!(doubts(&salvaged).contains(&Code::OtherMembers), "{:?}", salvaged.report);
+}
+
+#[test]
+fn a_failing_page_checksum_casts_doubt_on_authentication() {
+    let mut workload = Workload::mixed(24, 20, false);
+    workload.enable_auth();
+    let sound = without_wal(&workload.files(0));
+
+    // Both changes leave valid records.
+    let name = b"authEnabled";
+    let mut disabled = sound.clone();
+    sound.find(name).into_iter().for_each(|offset| disabled.db()[offset + name.len()] = 0);
+    assert_eq!(disabled.salvage().report.auth, Auth::Locked);
+
+    let name = b"authRevision";
+    let mut changed = sound.clone();
+    sound.find(name).into_iter().for_each(|offset| changed.db()[offset + name.len() + 7] ^= 64);
+    assert!(doubts(&changed.salvage()).contains(&Code::AuthLost));
+}
+
+#[test]
+fn an_alarm_from_before_the_wal_rejects_puts_until_it_is_disarmed() {
+    let no_space = |action: AlarmAction| {
+        let alarm =
+            pb::AlarmRequest { action: action as i32, member_id: 1, alarm: pb::AlarmType::Nospace as i32 };
+        pb::InternalRaftRequest { alarm: Some(alarm.into()), ..Default::default() }
+    };
+    let mut workload = Workload::new(25);
+    workload.push(no_space(AlarmAction::Activate));
+    for _ in 0..support::ENTRIES_PER_SEGMENT {
+        let put = pb::PutRequest { key: "rejected".into(), ..Default::default() };
+        workload.push(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
+    }
+    workload.push(no_space(AlarmAction::Deactivate));
+    workload.put("accepted", 10, 0);
+
+    let salvaged = Files { db: None, ..purged(&workload.files(0)) }.salvage();
+    assert_all_keys(&workload, &salvaged, "disarmed alarm");
+    assert!(doubts(&salvaged).contains(&Code::UnverifiedRequests), "{:?}", salvaged.report);
+}
+
+#[test]
+fn a_newer_received_database_that_is_unusable_raises_a_doubt() {
+    let files = Workload::mixed(26, 20, false).files(0);
+    for (index, expected) in [(10, VERIFIED), (500, &[Code::DatabaseDamaged][..])] {
+        let disk = files.disk();
+        let path = Path::new("d").join(wal::snap::db_file_name(index));
+        disk.open(&path, env::OpenMode::CreateNew(0o600)).unwrap();
+        assert_eq!(doubts(&support::salvage(disk).unwrap()), expected);
     }
 }
 
