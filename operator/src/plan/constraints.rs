@@ -38,7 +38,7 @@ pub struct Failures {
     pod_attempts: BTreeSet<(String, Attempt)>,
     volumes: BTreeMap<String, Problem>,
     /// The failure of any other step. After it, the planner only creates missing pods.
-    pub(super) other: Option<Problem>,
+    other: Option<Problem>,
 }
 
 /// The settings with which the operator tries to create a pod.
@@ -64,6 +64,11 @@ impl Failures {
             }
             _ => self.other.replace(problem.clone()).is_none(),
         }
+    }
+
+    /// Returns whether a step has failed that the planner cannot work around.
+    pub(crate) fn has_stopped_planning(&self) -> bool {
+        self.other.is_some()
     }
 
     fn has_attempted(&self, member: &Member, attempt: Attempt) -> bool {

@@ -90,13 +90,15 @@ pub fn decide(world: &World, constraints: &Constraints) -> Next {
     };
 
     match next {
-        Next::Do(_, doing) if constraints.failures.other.is_some() => match missing_pod(world, constraints) {
-            Some(Decision::Do(step, doing)) => {
-                invariants::check(world, &step);
-                Next::Do(step, doing)
+        Next::Do(_, doing) if constraints.failures.has_stopped_planning() => {
+            match missing_pod(world, constraints) {
+                Some(Decision::Do(step, doing)) => {
+                    invariants::check(world, &step);
+                    Next::Do(step, doing)
+                }
+                _ => Next::Wait(doing),
             }
-            _ => Next::Wait(doing),
-        },
+        }
         next => next,
     }
 }

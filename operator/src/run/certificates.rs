@@ -15,6 +15,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::Failed;
+use super::cluster::setup_problem;
 use super::context::Operator;
 use super::members::Link;
 use super::secrets::{Missing, Then, api, issued, make_root_password, problem, read_own, value, write};
@@ -108,18 +109,20 @@ fn generation_failed(error: rcgen::Error) -> Missing {
 /// Returns the cluster's TLS material. If the operator manages the root password or the certificates, this first
 /// creates or renews them as needed.
 pub async fn prepare(operator: &Operator, cluster: &EtcdCluster) -> Result<Option<Material>, Missing> {
-    if cluster.spec.auth.as_ref().is_some_and(|auth| auth.root_secret.is_none()) {
-        make_root_password(operator, cluster).await?;
-    }
-    let Some(tls) = &cluster.spec.tls else { return Ok(None) };
+    let needs_password = cluster.spec.auth.as_ref().is_some_and(|auth| auth.root_secret.is_none());
+    let password = if needs_password { make_root_password(operator, cluster).await } else { Ok(()) };
+    let Some(tls) = &cluster.spec.tls else { return password.map(|()| None) };
 
-    let synced = sync_from_source(operator, cluster, tls).await;
+    let synced = match password {
+        Ok(()) => sync_from_source(operator, cluster, tls).await,
+        Err(missing) => Err(missing),
+    };
     let secret = names::member_secret(&cluster.name_any());
     let contents = read_own(operator, cluster, &secret).await?;
     let (source, problem) = match synced {
         Ok((source, problem)) => (Some(source), problem),
-        // The members keep their certificates while the source is unusable.
-        Err(Missing::Problem(problem)) if contents.is_some() => (None, Some(problem)),
+        // The members keep their certificates, and get new pods, while the source is unusable or a write is refused.
+        Err(missing) if contents.is_some() => (None, Some(setup_problem(missing)?)),
         Err(missing) => return Err(missing),
     };
     let Some(contents) = contents else { return Ok(None) };

@@ -82,6 +82,8 @@ pub async fn reconcile(operator: &Operator, cached: &EtcdCluster) -> Result<Acti
     }
     pass.report().await?;
     pass.report_members().await?;
+
+    let has_failed = has_failed || pass.carried.failures.has_stopped_planning();
     Ok(Action::requeue(if has_failed { RETRY } else { pass.requeue_interval() }))
 }
 
@@ -103,10 +105,10 @@ enum StepResult {
 
 /// Turns a failure to write the Secrets or Services into a problem for the status, if the user must act. Any other
 /// failure ends the reconcile.
-fn setup_problem(missing: Missing) -> Result<Problem, Failed> {
+pub(super) fn setup_problem(missing: Missing) -> Result<Problem, Failed> {
     match missing {
         Missing::Problem(problem) => Ok(problem),
-        Missing::Failed(failed) if failed.is_refusal() => {
+        Missing::Failed(failed) if failed.is_certainly_not_created() => {
             Ok(failure_problem("Creating the cluster's Secrets or Services", &failed))
         }
         Missing::Failed(failed) => Err(failed),

@@ -36,6 +36,8 @@ struct State {
     leaving: bool,
     /// The collection whose quota is exhausted.
     full: Option<&'static str>,
+    /// The collection whose writes need a webhook that is down.
+    behind_webhook: Option<&'static str>,
     /// The name of an object that cannot be read.
     unavailable: Option<&'static str>,
     /// The status with which evictions are refused.
@@ -100,11 +102,17 @@ impl Server {
             return Some(response(403, &json!({"status": "Failure", "code": 403, "message": message})));
         }
 
+        let path = ResourcePath::of(head.uri.path());
+        if head.method != Method::GET && state.behind_webhook == Some(&path.collection) {
+            let message = "Internal error occurred: failed calling webhook";
+            return Some(response(500, &json!({"status": "Failure", "code": 500, "message": message})));
+        }
+
         let unchanged = is_dry_run.then(|| state.objects.clone());
         let refusal = state.eviction_refusal.filter(|_| head.uri.path().ends_with("/eviction"));
         let result = match refusal {
             Some((code, _)) => Err(code),
-            None => state.carry_out(&head.method, &ResourcePath::of(head.uri.path()), body),
+            None => state.carry_out(&head.method, &path, body),
         };
         if let Some(objects) = unchanged {
             state.objects = objects;
@@ -150,6 +158,10 @@ impl Server {
 
     pub fn fill(&self, collection: Option<&'static str>) {
         self.state.lock().expect("the lock is not poisoned").full = collection;
+    }
+
+    pub fn stop_webhook(&self, collection: &'static str) {
+        self.state.lock().expect("the lock is not poisoned").behind_webhook = Some(collection);
     }
 
     pub fn fail_reads(&self, name: Option<&'static str>) {

@@ -44,6 +44,28 @@ async fn a_member_gets_a_new_pod_although_the_spec_has_an_impossible_name_of_a_s
     }
 }
 
+#[tokio::test]
+async fn a_member_gets_a_new_pod_although_secrets_or_services_cannot_be_written() {
+    type Obstacle = fn(&Server);
+    let obstacles: [(Obstacle, &str); 3] = [
+        (|server| server.fill(Some("secrets")), "exceeded quota"),
+        (|server| server.stop_webhook("secrets"), "webhook"),
+        (|server| server.stop_webhook("services"), "webhook"),
+    ];
+
+    for (obstacle, cause) in obstacles {
+        let server = server(json!({"tls": {}}));
+        assert!(reconcile_once(&server).await);
+        obstacle(&server);
+        server.change("etcdclusters", "demo", &json!({"spec": {"auth": {}}}));
+        server.remove("pods", "demo-1");
+
+        assert!(reconcile_once(&server).await, "{cause}");
+        assert_eq!(made(&server)["pods"], ["demo-1"], "{cause}");
+        assert!(condition(&server, "Degraded").1.contains(cause), "{cause}");
+    }
+}
+
 /// The list used to be read again. If that failed, the member got no peers, and exited.
 #[tokio::test]
 async fn a_new_member_gets_the_observed_peers_although_no_member_answers_now() {
