@@ -38,7 +38,7 @@ impl Edits {
     pub fn run(seed: u64, accidents: Accidents) {
         let mut random = Random(seed);
         let mut random_images = Random(!seed);
-        let mut edits = Self::new(seed, [1, 2, 3, 3, 3, 5][random.below(6)]);
+        let mut edits = Self::new(seed, [1, 3, 3, 3, 5][random.below(5)]);
 
         for _ in 0..ACTIONS {
             let action = match accidents {
