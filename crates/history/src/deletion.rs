@@ -60,6 +60,7 @@ pub struct Deletion {
     pub(crate) undone: Option<i64>,
     pub identity: Option<u32>,
     pub has_expired: bool,
+    had_lease: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
     /// An index into [`Deletions::all`].
@@ -87,6 +88,7 @@ impl Deletion {
             edits: if may_be_marked(scope, &before, object.as_ref()) { edits } else { Edits::default() },
             object,
             is_lock: churn::is_lock(&before),
+            had_lease: before.lease != 0,
             is_created_in_wal: (Revisions::at_wal_index(1)..0).contains(&before.create_revision),
             value: Some(Value::InMemory(Box::new(before))),
             ..Self::default()
@@ -189,6 +191,11 @@ impl Deletion {
     /// Returns whether the same Kubernetes object has come back since.
     pub fn is_undone(&self) -> bool {
         self.undone.is_some()
+    }
+
+    /// A copy under a lease does not replace a permanent key.
+    pub(crate) fn is_undone_by(&self, now: &Version) -> bool {
+        self.identity == Some(now.identity) && (self.had_lease || now.lease == 0)
     }
 
     pub fn lacks_beginning(&self) -> bool {
@@ -447,7 +454,7 @@ impl Finder<'_> {
     fn written(&mut self, revision: i64, edit: &Edit, after: &Version) -> io::Result<()> {
         let Some(object) = after.object else { return Ok(()) };
         if let Some(deletion) = self.latest(edit)
-            && (deletion.identity == Some(after.identity) || deletion.is_open())
+            && (deletion.is_undone_by(after) || deletion.is_open())
         {
             deletion.undone.get_or_insert(revision);
         }

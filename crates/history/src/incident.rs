@@ -276,7 +276,7 @@ impl Deletions {
         let is_missing = |key: &Bytes| now(key).is_none();
         let is_lasting =
             |one: &Deletion| one.is_bulk || !self.scope.is_any_of(&self.origin(one).key, &["pods", "jobs"]);
-        let is_back = |one: &&Deletion| now(&one.key).is_some_and(|now| Some(now.identity) == one.identity);
+        let is_back = |one: &&Deletion| now(&one.key).is_some_and(|now| one.is_undone_by(now));
         let open = members.iter().filter(|one| one.is_open() && !self.scope.is_any_of(&one.key, &["pods"]));
         let terminating = Vec::from_iter(open.map(|one| one.key.clone()));
 

@@ -50,6 +50,8 @@ pub struct Attempts {
     pub first: i64,
     /// The entries that may have deleted selected keys without naming them, each with a description.
     pub unnamed: Vec<(i64, &'static str)>,
+    /// The entries that ask to delete a selected plain key. Without a UID, nothing confirms what they did.
+    pub plain_deletions: Vec<i64>,
     scope: Scope,
     /// The keys that were put since their last range deletion. Visiting only these keeps the time linear.
     written: BTreeSet<Bytes>,
@@ -108,6 +110,9 @@ impl Attempts {
         if delete.range_end.is_empty() {
             if self.scope.follows(&delete.key) {
                 self.push(Bytes::copy_from_slice(&delete.key), attempt(conditions(branches, &delete.key)));
+            }
+            if self.scope.selects(&delete.key) && self.scope.roots.locate(&delete.key).is_none() {
+                self.plain_deletions.push(at);
             }
             return;
         }

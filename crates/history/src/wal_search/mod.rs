@@ -90,7 +90,9 @@ impl Findings {
         self.coverage.problems.extend(problems.iter().cloned());
         self.wal_problems = Some(problems);
         let has_rows = self.rows(query).next().is_some_and(|row| row.revisions.wal_indexes().is_some());
-        if has_rows || self.incidents.iter().any(|incident| incident.wal_entries.is_some()) {
+        let has_incidents = self.incidents.iter().any(|incident| incident.wal_entries.is_some());
+        let has_requests = attempts.plain_deletions.iter().any(|at| bounds.unknown_at(*at).is_some());
+        if has_rows || has_incidents || has_requests {
             let problem =
                 "what only the WAL shows is unverified, because it records requests without their results";
             self.coverage.problems.push(problem.to_owned());
@@ -138,7 +140,7 @@ impl Findings {
                     is_trusted && unknown.contains(one.began) && self.may_replace(one, &deletion)
                 });
                 let mut added = deletion.unverified(position.map(|at| undated.remove(at)), unknown.last);
-                let back = now.filter(|now| Some(now.identity) == added.identity);
+                let back = now.filter(|now| added.is_undone_by(now));
                 added.undone = back.map(|now| now.create_revision).or(added.undone);
                 known.push(added);
             }

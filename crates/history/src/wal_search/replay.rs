@@ -53,9 +53,10 @@ impl Replay<'_> {
                 let before = versions.entry(key).or_default().take();
                 let Some(Operation::Put(put)) = writes.get(attempt.position).map(|write| &write.operation)
                 else {
-                    edits.extend(
-                        (is_unknown || before.is_some()).then(|| Edit::new(key.clone(), before, None)),
-                    );
+                    let is_listed = purpose.is_listing() && request.lease_revoke.is_none();
+                    if is_unknown || before.is_some() || is_listed {
+                        edits.push(Edit::new(key.clone(), before, None));
+                    }
                     continue;
                 };
 

@@ -96,7 +96,7 @@ impl Plan {
         let row = |sign, key, note| Row { sign, key, note, revision: None };
         let written = self.changes.iter().map(|change| row(change.action().0, &change.key, note(change)));
         let different = self.account.iter().flat_map(|account| &account.different);
-        let kept = different.map(|key| row('=', key, "kept: present again, with another value"));
+        let kept = different.map(|key| row('=', key, "kept: present again, with another value or lease"));
         let skipped = self.skipped.iter().map(|(key, skip)| match skip {
             Skip::Written { revision } => {
                 Row { revision: Some(*revision), ..row('!', key, skip.describe().1) }

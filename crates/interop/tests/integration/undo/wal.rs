@@ -526,6 +526,55 @@ fn a_snapshot_and_a_wal_that_does_not_reach_it_give_one_plan() -> anyhow::Result
 }
 
 #[test]
+fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let txn = |text: &str| ctl(&member).run_with(&["txn"], &[], text.as_bytes())?.success();
+
+    // The first attempt fails, because the key is older than the WAL.
+    let create_if_absent = "version(\"a/old\") = \"0\"\n\nput a/old default\n\n\n";
+    txn(create_if_absent)?;
+    run_all(&member, "del a/old; put a/kept 1")?;
+    txn(create_if_absent)?;
+
+    // The key seems to expire with the lease.
+    let lease = grant(&member)?;
+    run_all(&member, "put a/guarded 1")?;
+    txn(&format!("value(\"b\") = \"other\"\n\nput a/guarded 2 --lease={lease}\n\n\n"))?;
+    run_all(&member, &format!("lease revoke {lease}; del a/guarded"))?;
+    compact(&member)?;
+
+    for prefix in ["a/old", "a/guarded"] {
+        for consent in ["--dry-run", "--accept-wal-values --yes"] {
+            assert_has(
+                &search(&member, 2, &format!("undo --prefix={prefix} {wal} {consent}"))?,
+                "unverified",
+            );
+        }
+    }
+    search(&member, 0, &format!("undo --prefix=a/kept {wal} --dry-run"))?;
+
+    let listed = search(&member, 2, &format!("history --exact-key=a/guarded --deletes-only {wal}"))?;
+    assert_eq!(listed.lines().filter(|line| line.ends_with("a/guarded")).count(), 2, "{listed}");
+    Ok(())
+}
+
+#[test]
+fn a_copy_under_a_lease_does_not_replace_a_permanent_key() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let lease = grant(&member)?;
+    run_all(&member, &format!("put a/1 1; del a/1; put a/1 1 --lease={lease}"))?;
+
+    let undo = format!("undo --prefix=a/ --dry-run --scratch-dir={}", member.dir().display());
+    let exact = expect(&member, 0, &format!("{undo}/exact"))?;
+    assert_has(&expect(&member, 2, &commands(&exact)[0])?, "= a/1   kept");
+
+    compact(&member)?;
+    let late = expect(&member, 2, &format!("{undo}/late {wal}"))?;
+    assert_has(&expect(&member, 2, &commands(&late)[0])?, "= a/1   kept");
+    Ok(())
+}
+
+#[test]
 fn only_the_branch_of_a_transaction_that_ran_is_restored() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     for (key, compare) in [

@@ -243,9 +243,8 @@ impl Undo {
         };
 
         let all = (1..).zip(std::mem::take(&mut findings.incidents));
-        findings
-            .incidents
-            .extend(all.filter_map(|(number, incident)| numbers.contains(&number).then_some(incident)));
+        let chosen = all.filter(|(number, _)| numbers.contains(number));
+        findings.incidents = chosen.map(|(_, incident)| incident).collect();
         findings.deletions.choose_only(&findings.incidents);
 
         for incident in findings.incidents.iter().rev() {

@@ -228,9 +228,8 @@ impl<'a> Choice<'a> {
             let is_back = is_same_object
                 && current.uid.is_some()
                 && (now.create_revision == value.create_revision || !object_checks::is_edited(value, now));
-            return Outcome::Present {
-                differs: !deletion.has_value() || (now.value != value.value && !is_back),
-            };
+            let is_equal = deletion.has_value() && (now.value == value.value || is_back);
+            return Outcome::Present { differs: !is_equal || (value.lease == 0 && now.lease != 0) };
         }
 
         let written = match now {
