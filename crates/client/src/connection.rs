@@ -304,17 +304,30 @@ impl Pool {
         loop {
             changed.mark_unchanged();
             if let Some(connection) = self.pick(rotation) {
+                // It may lead to any server, so it does not show that the client's cluster still exists.
+                if connection.cluster_id == identity::UNKNOWN && self.own_cluster.is_known() {
+                    self.reconsider_cluster();
+                }
                 return connection;
             }
 
-            let open: Vec<u64> =
-                self.slots().iter().filter_map(|slot| Some(slot.live()?.cluster_id)).collect();
             let change = async { changed.changed().await.expect("the pool holds the sender") };
-            match self.own_cluster.reconsider(&open, self.endpoint_count()) {
+            match self.reconsider_cluster() {
                 Some(time) => _ = Box::pin(tokio::time::timeout_at(time, change)).await,
                 None => change.await,
             }
         }
+    }
+
+    fn reconsider_cluster(&self) -> Option<Instant> {
+        self.own_cluster.reconsider(&self.told_cluster_ids(), self.endpoint_count())
+    }
+
+    /// Returns the cluster ID of each open connection that has told it.
+    fn told_cluster_ids(&self) -> Vec<u64> {
+        let slots = self.slots();
+        let ids = slots.iter().filter_map(|slot| Some(slot.live()?.cluster_id));
+        ids.filter(|id| *id != identity::UNKNOWN).collect()
     }
 
     fn pick(&self, rotation: &AtomicUsize) -> Option<Connection> {
@@ -397,28 +410,35 @@ impl SlotTask {
         }
     }
 
-    /// Offers a connection and its replacements to calls, until the latest one closes. Returns whether that one had a
-    /// response.
+    /// Offers a connection and its replacements to calls, until the latest one closes or has lost its cluster. Returns
+    /// whether it closed after a response.
     async fn keep_connected(&self, mut connection: Connection, mut driver: Driver) -> bool {
         loop {
             self.publish(&connection);
             let ask = || identity::ask_cluster_id(connection.clone());
             let replacement = tokio::select! {
-                () = &mut driver => None,
-                never = self.own_cluster.find_neighbours(connection.cluster_id, ask) => match never {},
+                () = &mut driver => {
+                    self.withdraw();
+                    return connection.has_responded.load(Ordering::Relaxed);
+                }
+                () = self.own_cluster.find_neighbours(connection.cluster_id, ask) => None,
                 replacement = self.replacement_for(&connection) => Some(replacement),
-            };
-            let Some(replacement) = replacement else {
-                self.slot.state().connection = None;
-                // A connection to another cluster may be all that is left.
-                self.changing.send_replace(());
-                return connection.has_responded.load(Ordering::Relaxed);
             };
 
             // The old connection serves its open calls, and closes after the last.
             tokio::spawn(driver);
+            let Some(replacement) = replacement else {
+                self.withdraw();
+                return false;
+            };
             (connection, driver) = replacement;
         }
+    }
+
+    fn withdraw(&self) {
+        self.slot.state().connection = None;
+        // A connection to another cluster may be all that is left.
+        self.changing.send_replace(());
     }
 
     fn publish(&self, connection: &Connection) {

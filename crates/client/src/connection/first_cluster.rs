@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::identity::UNKNOWN;
 use super::{Pool, Slot};
 
 /// How long a client with a connection waits for the endpoints that have neither answered nor failed.
@@ -36,10 +35,7 @@ impl Pool {
 
     /// Returns a cluster ID, and the number of open connections that have it.
     fn most_frequent_cluster(&self) -> Option<(u64, usize)> {
-        let mut ids: Vec<u64> =
-            self.slots().iter().filter_map(|slot| Some(slot.live()?.cluster_id)).collect();
-        ids.retain(|id| *id != UNKNOWN);
-
+        let ids = self.told_cluster_ids();
         let with_count = |id: &u64| (*id, ids.iter().filter(|other| *other == id).count());
         // `max_by_key` returns the last of equal elements.
         ids.iter().rev().map(with_count).max_by_key(|(_, count)| *count)

@@ -6,7 +6,6 @@
 //! that has run beside its own.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -91,8 +90,9 @@ impl OwnCluster {
     }
 
     /// Checks whether the client's cluster still responds, whenever another is seen. `ask` gets the ID from a connection
-    /// that has told `cluster_id` before. That it is still open shows nothing, because its host may have vanished.
-    pub async fn find_neighbours<F>(&self, cluster_id: u64, ask: impl Fn() -> F) -> Infallible
+    /// that has told `cluster_id` before. That it is still open shows nothing, because its host may have vanished, or be a
+    /// proxy that has outlived the member. Returns when the connection no longer confirms that ID.
+    pub async fn find_neighbours<F>(&self, cluster_id: u64, ask: impl Fn() -> F)
     where
         F: Future<Output = Result<u64, Error>>,
     {
@@ -100,17 +100,27 @@ impl OwnCluster {
         loop {
             let seen = changes.borrow_and_update().clone();
             let is_own = cluster_id == self.id.load(Ordering::Relaxed);
-            if is_own && seen.len() > 1 && ask().await.is_ok_and(|id| id == cluster_id) {
-                self.neighbours().extend(seen);
+            if is_own && seen.len() > 1 {
+                match ask().await {
+                    Ok(id) if id == cluster_id => self.neighbours().extend(seen),
+                    _ => return,
+                }
             }
             changes.changed().await.expect("`self` holds the sender");
         }
+    }
+
+    /// Returns whether any connection has told its cluster.
+    pub fn is_known(&self) -> bool {
+        self.id.load(Ordering::Relaxed) != UNKNOWN
     }
 
     /// Sets the cluster of a client that has sent no request yet.
     pub fn choose(&self, cluster_id: u64) {
         let other = self.id.swap(cluster_id, Ordering::Relaxed);
         if other != cluster_id {
+            // The connections to the chosen cluster have not looked for neighbours yet.
+            self.seen.send_modify(|_| {});
             tracing::warn!(
                 cluster_id,
                 other,
@@ -119,7 +129,7 @@ impl OwnCluster {
         }
     }
 
-    /// Decides whether to change the cluster, given the cluster IDs of the open connections among `endpoints`. Returns when
+    /// Decides whether to change the cluster, given the IDs that the open connections have told, among `endpoints`. Returns when
     /// to look for a connection again, or `None` if only a new connection can help.
     pub fn reconsider(&self, open: &[u64], endpoints: usize) -> Option<Instant> {
         let now = Instant::now();
@@ -165,6 +175,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::fake;
 
     fn cluster_one() -> OwnCluster {
         let own = OwnCluster::default();
@@ -204,6 +215,31 @@ mod tests {
         tokio::time::sleep_until(own.reconsider(&[3], 3).unwrap()).await;
         own.reconsider(&[3], 3);
         assert!(own.admits(3));
+    }
+
+    /// A connection to HAProxy outlived its member, and kept the client from following a restore.
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_given_up_if_it_does_not_confirm_its_cluster() {
+        let own = cluster_one();
+        let fails = async || Err(tonic::Status::unavailable("503").into());
+
+        assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, fails)).await.is_ok());
+        assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(2))).await.is_ok());
+        assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(1))).await.is_err());
+    }
+
+    /// A web server at an outdated address got all calls after a restore.
+    #[tokio::test(start_paused = true)]
+    async fn an_endpoint_without_a_cluster_id_does_not_keep_a_client_from_following_a_restore() {
+        let client = fake::client(3, |_| fake::say(&())).await;
+        let pool = &client.shared.pool;
+        pool.own_cluster.note_connection(1);
+        for slot in &pool.slots()[1..] {
+            slot.state().connection.as_mut().unwrap().cluster_id = 2;
+        }
+
+        pool.ready().await;
+        assert!(pool.own_cluster.admits(2));
     }
 
     #[tokio::test(start_paused = true)]
