@@ -90,7 +90,7 @@ fn a_promoted_learner_of_another_cluster_gets_no_write() -> Result<()> {
     block_on(async {
         let client = connect([own.client_url(), other.members[learner].client_url()]).await?;
         ctl(&other.members[0]).change_membership(&["promote", &format!("{learner_id:x}")])?;
-        write_key(&other.members[0], "probe", "")?;
+        connect([other.members[0].client_url()]).await?.kv().put("probe", "").await?;
 
         for _ in 0..30 {
             client.kv().put("key", "value").await?;

@@ -554,7 +554,7 @@ fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyh
     search(&member, 0, &format!("undo --prefix=a/kept {wal} --dry-run"))?;
 
     let listed = search(&member, 2, &format!("history --exact-key=a/guarded --deletes-only {wal}"))?;
-    assert_eq!(listed.lines().filter(|line| line.ends_with("a/guarded")).count(), 2, "{listed}");
+    assert_eq!(listed.matches("deleted a/guarded").count(), 2, "{listed}");
     Ok(())
 }
 
