@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use operator::plan::PodFailureKind;
 
+use super::admission::has_settings;
 use super::flaws::{Flaw, Stage};
 use super::sequence::{Sequence, Status};
 use super::stateful_set::StatefulSet;
-use super::{Random, Sim};
+use super::{Random, Sim, template_of};
 
 const ACTIONS: usize = 8;
 /// The number of turns in which the cluster must regain a quorum that the StatefulSets have.
@@ -171,12 +172,30 @@ impl Edits {
             self.cluster.fail("an edit costs a sound volume", &status);
         }
 
-        let is_behind = !sim.has_quorum() && self.oracles.iter().all(|oracle| oracle.has_quorum(&sim.flaws));
+        let is_behind = !sim.has_quorum()
+            && self.oracles.iter().all(|oracle| oracle.has_quorum(&sim.flaws))
+            && !self.have_served_with_different_bad_settings();
         self.turns_behind = if is_behind { self.turns_behind + 1 } else { 0 };
         if self.turns_behind > RECOVERY_TURNS {
             self.cluster.fail("a StatefulSet has a quorum, and the cluster does not regain one", &status);
         }
         status
+    }
+
+    /// Returns whether the quorum needs voters that have served with different settings, all of which fail later. A failing
+    /// member moves first, so it can get an edit while another still serves with the one before. A StatefulSet gives both
+    /// to one pod. No member then has settings that work, and the manual states this limit.
+    fn have_served_with_different_bad_settings(&self) -> bool {
+        let sim = &self.cluster.sim;
+        let late_flaw = |name: &String| {
+            let own = template_of(sim.records[name].last_settings.as_ref()?);
+            let flaw =
+                sim.flaws.iter().find(|flaw| flaw.affects(name) && has_settings(&own, flaw.settings))?;
+            matches!(flaw.stage, Stage::ServesFor(1..)).then_some(flaw.settings)
+        };
+        let bad = Vec::from_iter(self.voters.iter().filter_map(late_flaw));
+
+        2 * bad.len() >= self.voters.len() && bad.iter().any(|settings| *settings != bad[0])
     }
 
     /// The quorum may need the vote of a quarantined member. Only the user can then decide to stop it.
