@@ -128,8 +128,8 @@ pub struct Survey {
     /// The last entry that changes auth data without credentials after an entry that enabled authentication.
     pub last_anonymous_auth_change: Option<u64>,
 
-    /// For each alarm, as member and type, whether the log first raises or first disarms it.
-    pub first_alarm_actions: HashMap<(u64, i32), AlarmAction>,
+    /// The alarms that an entry raises, as member and type.
+    pub raised_alarms: HashSet<(u64, i32)>,
     /// The last cluster version that an entry sets.
     pub cluster_version: Option<Version>,
     /// The highest revision that a request mentions. The new member must not start below it.
@@ -197,10 +197,9 @@ impl Survey {
             self.cluster_version = Some(version);
         }
         if let Some(alarm) = &request.alarm
-            && let Ok(action @ (AlarmAction::Activate | AlarmAction::Deactivate)) =
-                AlarmAction::try_from(alarm.action)
+            && alarm.action == AlarmAction::Activate as i32
         {
-            self.first_alarm_actions.entry((alarm.member_id, alarm.alarm)).or_insert(action);
+            self.raised_alarms.insert((alarm.member_id, alarm.alarm));
         }
 
         let compared = request.txn.iter().flat_map(|txn| &txn.compare).filter_map(expected_mod_revision);

@@ -9,7 +9,6 @@ use std::collections::{HashMap, HashSet};
 
 use auth::AuthStore;
 use backend::{BucketId, schema};
-use proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Model;
 use crate::{Error, Evidence};
@@ -89,18 +88,9 @@ pub fn leases(evidence: &Evidence) -> HashMap<i64, bool> {
     exists
 }
 
-/// Returns the active alarms, as member and type.
+/// Returns the active alarms, as member and type: the stored ones that no entry of the log raises.
 pub fn alarms(evidence: &Evidence) -> HashSet<(u64, i32)> {
     let stored = evidence.database.rows(BucketId::Alarm).filter_map(|(key, _)| schema::parse_alarm_key(key));
-    let mut active: HashSet<_> = stored.map(|(member, kind)| (member.0, kind)).collect();
-
-    // The first entry about an alarm decides. Clients disarm the alarms that they find active.
-    for (alarm, action) in &evidence.survey.first_alarm_actions {
-        if *action == AlarmAction::Deactivate && !evidence.log.starts_empty() {
-            active.insert(*alarm);
-        } else {
-            active.remove(alarm);
-        }
-    }
-    active
+    let stored = stored.map(|(member, kind)| (member.0, kind));
+    stored.filter(|alarm| !evidence.survey.raised_alarms.contains(alarm)).collect()
 }

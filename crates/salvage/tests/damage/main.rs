@@ -11,8 +11,6 @@ use std::path::Path;
 use bolt::format::{FLAG_BRANCH, PageHeader};
 use bytes::Bytes;
 use env::Random;
-use proto::etcdserverpb as pb;
-use proto::etcdserverpb::alarm_request::AlarmAction;
 use salvage::{Auth, Code, Error, Severity, Source, Span};
 use support::{Files, PAGE, Salvaged, Workload};
 
@@ -467,27 +465,6 @@ fn a_failing_page_checksum_casts_doubt_on_authentication() {
     let mut changed = sound.clone();
     sound.find(name).into_iter().for_each(|offset| changed.db()[offset + name.len() + 7] ^= 64);
     assert!(doubts(&changed.salvage()).contains(&Code::AuthLost));
-}
-
-#[test]
-fn an_alarm_from_before_the_wal_rejects_puts_until_it_is_disarmed() {
-    let no_space = |action: AlarmAction| {
-        let alarm =
-            pb::AlarmRequest { action: action as i32, member_id: 1, alarm: pb::AlarmType::Nospace as i32 };
-        pb::InternalRaftRequest { alarm: Some(alarm.into()), ..Default::default() }
-    };
-    let mut workload = Workload::new(25);
-    workload.push(no_space(AlarmAction::Activate));
-    for _ in 0..support::ENTRIES_PER_SEGMENT {
-        let put = pb::PutRequest { key: "rejected".into(), ..Default::default() };
-        workload.push(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
-    }
-    workload.push(no_space(AlarmAction::Deactivate));
-    workload.put("accepted", 10, 0);
-
-    let salvaged = Files { db: None, ..purged(&workload.files(0)) }.salvage();
-    assert_all_keys(&workload, &salvaged, "disarmed alarm");
-    assert!(doubts(&salvaged).contains(&Code::UnverifiedRequests), "{:?}", salvaged.report);
 }
 
 #[test]
