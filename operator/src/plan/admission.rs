@@ -2,7 +2,7 @@
 //!
 //! - A restart, a restore and a promotion wait until the new pod has passed a dry run.
 //! - If a pod is rejected all the same, its member returns with its own settings. That pod records the rejection, so
-//!   that `rollout` treats it like any moved member that does not come up.
+//!   that `moves` treats it like any moved member that does not come up.
 
 use super::report::Problem;
 use super::step::{Change, Next, Step, Why, doing};

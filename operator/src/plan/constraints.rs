@@ -1,7 +1,7 @@
 //! What keeps the planner from starting or stopping a member, apart from the members' health.
 //!
-//! A step that fails is recorded in [`Failures`], and the planner runs again. Each step fails at most once in a
-//! reconcile, so this ends. A member that has no pod passes through these stages:
+//! A step that fails is recorded in [`Failures`], and the planner runs again. A step that fails again ends the
+//! reconcile. A member that has no pod passes through these stages:
 //!
 //! 1. Its pod is created with the settings that are due: the spec if the member is being moved, and otherwise its own.
 //! 2. If the API server rejects the spec, the pod is created with the member's own settings.
@@ -37,7 +37,7 @@ pub struct Failures {
     /// The member and the settings of each failed [`Step::CreatePod`].
     pod_attempts: BTreeSet<(String, Attempt)>,
     volumes: BTreeMap<String, Problem>,
-    /// The failure of any other step. After it, the planner only creates missing pods.
+    /// The failure of any other step. After it, the planner only replaces missing and failed pods.
     other: Option<Problem>,
 }
 

@@ -5,8 +5,8 @@
 
 use super::admission::{QUOTA_EXCEEDED, REJECTED};
 use super::copies::OTHER_NAMESPACE;
+use super::moves;
 use super::report::{Finding, Problem};
-use super::rollout;
 use super::world::World;
 
 /// The reasons of a false `Available` condition from which the cluster cannot recover without the user.
@@ -31,7 +31,7 @@ const BLOCKING: [&str; 11] = [
 pub fn of_cluster(world: &World, conditions: &[Finding]) -> Option<Finding> {
     let found = condition(conditions)?;
 
-    Some(match rollout::stall(world) {
+    Some(match moves::stall(world) {
         Some(Problem { reason, message }) if found.kind != "Stalled" => {
             Finding { kind: "Stalled", holds: true, reason, message }
         }

@@ -232,7 +232,7 @@ fn is_beyond_repair(world: &World, member: &Member) -> bool {
     let health = world.state_of(member).and_then(|state| state.health());
     let is_damaged =
         health.is_some_and(|health| health.quarantine() == Quarantine::Damage && !health.is_repairing);
-    is_damaged && !member.tries_settings() && member.absence >= Some(REPAIR_TIMEOUT)
+    is_damaged && !member.has_served_with_other_settings() && member.absence >= Some(REPAIR_TIMEOUT)
 }
 
 /// Returns the maximum number of members: the desired size, plus one while a serving member is being replaced.

@@ -11,7 +11,7 @@
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
 //!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
 //! - No member is stopped for a pod that the API server would reject: see `admission`.
-//! - Each member keeps the settings with which it has served, and a change of the spec stops at most one: see `rollout`.
+//! - Each member keeps the settings with which it has served, and a change of the spec stops at most one: see `moves`.
 //! - No rule can stop a pod whose terminating PVC holds data that is still needed: [`next`] checks each step.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
@@ -29,12 +29,14 @@ mod invariants;
 pub mod kstatus;
 pub(crate) mod last_copy;
 mod members;
+mod moves;
 mod old_members;
 #[doc(hidden)]
 pub mod origins;
 mod pods;
 mod problems;
 mod promotion;
+mod repair;
 pub mod report;
 mod restore_outcome;
 mod rollout;
@@ -83,7 +85,7 @@ pub fn next(world: &World) -> Next {
 #[doc(hidden)]
 pub fn decide(world: &World, constraints: &Constraints) -> Next {
     // Only the result of all rules shows that a member's stop is no longer planned.
-    let next = match (apply_rules(world, constraints), rollout::end_move(world)) {
+    let next = match (apply_rules(world, constraints), moves::end_move(world)) {
         (Next::Wait(doing), Some(step)) => Next::Do(step, doing),
         (Next::Settled, Some(step)) => Next::Do(step, step::doing(Why::Waiting, "updating the status")),
         (next, _) => next,
@@ -91,21 +93,18 @@ pub fn decide(world: &World, constraints: &Constraints) -> Next {
 
     match next {
         Next::Do(_, doing) if constraints.failures.has_stopped_planning() => {
-            match missing_pod(world, constraints) {
-                Some(Decision::Do(step, doing)) => {
-                    invariants::check(world, &step);
-                    Next::Do(step, doing)
-                }
-                _ => Next::Wait(doing),
+            match keep_members_running(world, constraints) {
+                step @ Next::Do(..) => step,
+                Next::Wait(_) | Next::Settled => Next::Wait(doing),
             }
         }
         next => next,
     }
 }
 
-/// Creates a missing pod ahead of the rules that normally come first. Their step may keep failing, and a member that
-/// gets no pod meanwhile could end the quorum.
-fn missing_pod(world: &World, constraints: &Constraints) -> Option<Decision> {
+/// Applies the rules for missing and failed pods ahead of those that normally come first. A step of those may keep
+/// failing, and a member that gets no pod meanwhile could end the quorum.
+fn keep_members_running(world: &World, constraints: &Constraints) -> Next {
     // No member may start while one of these has work to do.
     let preconditions: &[PlanRule<'_>] = &[
         &bootstrap::refuse_other_data,
@@ -116,14 +115,20 @@ fn missing_pod(world: &World, constraints: &Constraints) -> Option<Decision> {
         &promotion::raise_revision,
     ];
     if world.has_incomplete_records() || preconditions.iter().any(|rule| rule(world).is_some()) {
-        return None;
+        return Next::Settled;
     }
 
-    pods::create_missing(world, constraints)
+    let rules: &[PlanRule<'_>] = &[
+        &|world| pods::create_missing(world, constraints),
+        &settings::record,
+        &|world| repair::move_failing(world, constraints),
+        &repair::take_back,
+        &|world| pods::replace_finished(world, constraints),
+    ];
+    first_decision(world, constraints, rules)
 }
 
 fn apply_rules(world: &World, constraints: &Constraints) -> Next {
-    // The rules are in order of priority. The first `Do` or `Hold` wins.
     let rules: &[PlanRule<'_>] = &[
         &bootstrap::refuse_other_data,
         &bootstrap::find_records,
@@ -146,8 +151,8 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &pods::open_promoted,
         &|world| pods::create_missing(world, constraints),
         &settings::record,
-        &|world| rollout::repair(world, constraints),
-        &rollout::take_back,
+        &|world| repair::move_failing(world, constraints),
+        &repair::take_back,
         &|world| pods::replace_finished(world, constraints),
         &|world| copies::hold(world, constraints),
         &pods::replace_first_pod,
@@ -164,7 +169,11 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &old_members::delete_records,
         &volumes::await_expansion,
     ];
+    first_decision(world, constraints, rules)
+}
 
+/// The rules are in order of priority. The first `Do` or `Hold` wins.
+fn first_decision(world: &World, constraints: &Constraints, rules: &[PlanRule<'_>]) -> Next {
     let mut first_wait = None;
     for rule in rules {
         match rule(world).map(|decision| admission::check_switch(constraints, decision)) {

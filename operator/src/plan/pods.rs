@@ -2,7 +2,7 @@
 
 use super::step::{Change, Step, Why, doing};
 use super::world::{Member, Pod, PodState, Run, World};
-use super::{Constraints, Decision, last_copy, problems, rollout, safety, settings};
+use super::{Constraints, Decision, last_copy, moves, problems, safety, settings};
 
 /// With size 0, stops all members, the leader last, and keeps their PVCs.
 pub fn hibernate(world: &World) -> Option<Decision> {
@@ -89,8 +89,8 @@ pub fn replace_finished(world: &World, constraints: &Constraints) -> Option<Deci
 
         let doing = doing(Why::Starting, format!("restarting {}", member.name));
         // Otherwise settings that end a pod would be tried and taken back for ever.
-        if settings::are_unproven(world, member) && settings::keeps_own(world, member) {
-            return rollout::move_member(world, member, delete(member, pod), doing);
+        if settings::is_on_trial(world, member) && settings::keeps_own(world, member) {
+            return moves::move_member(world, member, delete(member, pod), doing);
         }
         Some(Decision::Do(delete(member, pod), doing))
     })

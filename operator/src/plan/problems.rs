@@ -7,7 +7,7 @@ use doctor::state::{Quarantine, State};
 
 use super::report::Problem;
 use super::world::{Grow, Member, PodFailure, PodFailureKind, Volume, World};
-use super::{FAULT_LIMIT, adoption, bootstrap, fencing, rollout, safety};
+use super::{FAULT_LIMIT, adoption, bootstrap, fencing, repair, safety};
 use crate::api::{Start, names};
 
 /// Substrings of the Kubernetes scheduler's message which mean that a node cannot run the pod because the pod's volume
@@ -43,7 +43,7 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
     found.extend(unreachable(world));
     found.extend(no_voter(world));
     found.extend(foreign_absence(world));
-    found.extend(rollout::held_repair(world));
+    found.extend(repair::held_repair(world));
 
     // The first problem gives the condition its reason.
     let (unexplained, explained): (Vec<_>, Vec<_>) =
@@ -172,7 +172,7 @@ fn keep_disk(world: &World, member: &Member) -> String {
 
 /// Returns the advice for a member that reports damage. `if_replaceable` applies if the operator can replace it.
 fn damage_advice(world: &World, member: &Member, if_replaceable: &'static str) -> &'static str {
-    if member.tries_settings() {
+    if member.has_served_with_other_settings() {
         "keep its PVC, and revert the change, because its new settings may be the cause"
     } else if safety::can_replace(world, member) {
         if_replaceable

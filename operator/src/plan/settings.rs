@@ -1,6 +1,6 @@
 //! Settings belong to a member: its next pod gets those with which it last served, unless it is being moved to the spec.
 //!
-//! A member is *moved* by replacing its pod with one that has the spec. `rollout` decides when.
+//! A member is *moved* by replacing its pod with one that has the spec. `moves` decides when.
 
 use std::sync::Arc;
 
@@ -45,14 +45,14 @@ pub(super) fn keeps_own(world: &World, member: &Member) -> bool {
     own_settings(world, member).is_some() && !is_move_pending(world, member)
 }
 
-/// Returns whether the member's pod has settings with which the member has not served.
-pub(super) fn are_unproven(world: &World, member: &Member) -> bool {
+/// Returns whether the member's pod has other settings than the member's own, or the member has none yet.
+pub(super) fn is_on_trial(world: &World, member: &Member) -> bool {
     let in_pod = member.pod.as_ref().and_then(|pod| pod.settings.as_ref());
     in_pod.is_some() && in_pod != own_settings(world, member)
 }
 
 /// Returns whether the member's pod already has the [`fallback`] settings.
-pub(super) fn is_as_before(world: &World, member: &Member) -> bool {
+pub(super) fn has_fallback_settings(world: &World, member: &Member) -> bool {
     member.pod.as_ref().is_some_and(|pod| pod.settings == Some(fallback(world, member)))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::world::{Member, World};
-use super::{rollout, safety};
+use super::{moves, safety};
 
 /// A voter is reported when it has not served for this long.
 pub(super) const ABSENCE_LIMIT: Duration = Duration::from_secs(40);
@@ -47,9 +47,9 @@ impl Timers {
             let last = earlier.get(&member.name);
             let is_expected = world.wanted.size > 0 && member.epoch == world.epoch() && !member.filling;
 
-            let is_down = is_expected && !rollout::is_up(world, member);
+            let is_down = is_expected && !moves::is_up(world, member);
             let delay = match last {
-                _ if !is_expected || !rollout::delays_change(world, member) => None,
+                _ if !is_expected || !moves::delays_change(world, member) => None,
                 None => Some(recorded_delay(world, member)),
                 Some(_) if self.template != world.wanted.template => Some(Duration::ZERO),
                 Some(last) => advance(true, last.delay, elapsed),

@@ -115,7 +115,7 @@ pub(super) fn for_restored(world: &World) -> Option<Release> {
 }
 
 /// Changes the release while there is no quorum, because a wrong release may be the reason why members do not start.
-/// This only chooses the release. `rollout` still moves one member at a time to it.
+/// This only chooses the release. `repair` still moves one member at a time to it.
 ///
 /// | Situation | Release to try |
 /// |---|---|

@@ -584,7 +584,7 @@ impl Member {
     /// Returns whether the member's data is permanently lost, with its volume or through corruption.
     pub fn is_lost(&self) -> bool {
         let reports_damage = self.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data);
-        self.begun && (!self.has_volume() || (reports_damage && !self.tries_settings()))
+        self.begun && (!self.has_volume() || (reports_damage && !self.has_served_with_other_settings()))
     }
 
     /// Returns whether the member has its own PVC, and that is not being deleted.
@@ -594,7 +594,7 @@ impl Member {
 
     /// Returns whether the member has served with other settings than its pod's. The new ones may then be the cause of
     /// any failure, even of a report of damage.
-    pub(super) fn tries_settings(&self) -> bool {
+    pub(super) fn has_served_with_other_settings(&self) -> bool {
         let in_pod = self.pod.as_ref().and_then(|pod| pod.settings.as_ref());
         !self.alone && in_pod.zip(self.served_settings.as_ref()).is_some_and(|(new, served)| new != served)
     }

@@ -178,12 +178,12 @@ pub async fn observe(
         members,
         strays,
         taken,
+        order: restore::order(cluster, objects, roster.as_ref()),
         roster,
         state,
         fault_age: recorded_fault_age(cluster),
         adopted_pods: adopted.replicas,
         adoption: adopted.comparison,
-        order: restore::order(cluster, objects),
     };
     world.identify_peers();
     identify_settings(cluster, objects, material, &mut world);

@@ -19,7 +19,7 @@ use super::{Failed, log, pod_status, status};
 use crate::api::{DoneRestore, EtcdCluster, EtcdRestore, EtcdRestoreStatus, NoQuorumPeriod, Restore};
 use crate::objects::job::{Archive, is_own_newest_state};
 use crate::plan::report::Finding;
-use crate::plan::{RestoreRequest, Source, World, restore_text};
+use crate::plan::{RestoreRequest, Roster, Source, World, restore_text};
 
 /// How long the quorum must be missing before a promotion discards writes that only other members hold.
 const QUORUM_TIMEOUT_SECONDS: i64 = 60;
@@ -54,8 +54,7 @@ fn created_at(object: &impl kube::Resource) -> i64 {
 }
 
 /// Returns whether a restore has waited too long for its download to begin, or for the operator to use the result.
-fn has_expired(cluster: &EtcdCluster, objects: &Objects, restore: &EtcdRestore) -> bool {
-    let is_serving = status::reason(cluster, "Available") == Some("Serving");
+fn has_expired(restore: &EtcdRestore, objects: &Objects, is_serving: bool) -> bool {
     let limit = if is_serving { OLD_WHILE_SERVING_SECONDS } else { OLD_SECONDS };
     let created = created_at(restore);
     let now = Timestamp::now();
@@ -96,7 +95,8 @@ pub fn current<'a>(cluster: &EtcdCluster, restores: &'a [Arc<EtcdRestore>]) -> O
     open.min_by_key(age).map(|restore| &**restore)
 }
 
-pub fn order(cluster: &EtcdCluster, objects: &Objects) -> Option<RestoreRequest> {
+/// Describes the restore to execute now. `roster` is the member list that has just been read.
+pub fn order(cluster: &EtcdCluster, objects: &Objects, roster: Option<&Roster>) -> Option<RestoreRequest> {
     let restores = &objects.restores;
     let restore = current(cluster, restores)?;
     let waited = no_quorum_period(restore)
@@ -109,10 +109,13 @@ pub fn order(cluster: &EtcdCluster, objects: &Objects) -> Option<RestoreRequest>
         other.is_open() && created_at(&**other) - created_at(restore) > LATER_SECONDS
     };
 
+    // The status is outdated if the quorum has returned while the operator was down.
+    let is_serving = roster.is_some() || status::reason(cluster, "Available") == Some("Serving");
+
     Some(RestoreRequest {
         id: restore.uid().unwrap_or_default(),
         source,
-        is_old: has_expired(cluster, objects, restore),
+        is_old: has_expired(restore, objects, is_serving),
         is_newest: is_own_newest_state(cluster, &restore.spec.point()),
         is_followed: is_down(cluster) && restores.iter().any(is_later),
     })
@@ -349,7 +352,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::mock::Server;
-    use super::super::tests::{condition, reconcile_once, secret, server};
+    use super::super::tests::{condition, demo, operator, reconcile_once, secret, server};
 
     fn order(server: &Server, spec: Value) {
         let now = super::Timestamp::now().to_string();
@@ -458,7 +461,7 @@ mod tests {
                 unreadable_restore: None,
             };
 
-            assert_eq!(super::order(&cluster, &objects).unwrap().is_newest, is_newest, "{spec}");
+            assert_eq!(super::order(&cluster, &objects, None).unwrap().is_newest, is_newest, "{spec}");
         }
     }
 
@@ -478,6 +481,24 @@ mod tests {
         assert_eq!(pods["demo-2"]["spec"]["affinity"], json!({"nodeAffinity": {}}));
         assert_eq!(pods["demo-2"]["spec"]["topologySpreadConstraints"], Value::Null);
         assert!(pods["demo-1"]["spec"]["affinity"].to_string().contains(r#""NotIn","values":["job"]"#));
+    }
+
+    #[tokio::test]
+    async fn a_restore_has_the_shorter_limit_as_soon_as_a_quorum_is_seen() {
+        let server = born(json!({"backup": {"url": "s3://b/p"}}));
+        order(&server, json!({"cluster": "demo", "toMark": "m"}));
+        let created = (super::Timestamp::now() - std::time::Duration::from_secs(1800)).to_string();
+        server.change("etcdrestores", "back", &json!({"metadata": {"creationTimestamp": created}}));
+
+        let operator = operator(&server).await;
+        let cluster = demo(&operator);
+        let objects = super::Objects::cached(&operator, &cluster);
+        let is_old = |roster: Option<&super::Roster>| {
+            super::order(&cluster, &objects, roster).expect("it is open").is_old
+        };
+
+        assert!(!is_old(None));
+        assert!(is_old(Some(&super::Roster::default())));
     }
 
     #[tokio::test]

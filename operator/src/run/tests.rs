@@ -52,7 +52,7 @@ pub(super) fn server(spec: Value) -> Arc<Server> {
 }
 
 /// Starts an operator whose caches hold the server's current objects.
-async fn operator(server: &Arc<Server>) -> Arc<Operator> {
+pub(super) async fn operator(server: &Arc<Server>) -> Arc<Operator> {
     follow(Operator::new(server.client(), settings(), Arc::default())).await
 }
 
@@ -67,7 +67,7 @@ async fn follow(operator: Operator) -> Arc<Operator> {
 }
 
 /// Returns the cluster from the operator's cache.
-fn demo(operator: &Operator) -> Arc<EtcdCluster> {
+pub(super) fn demo(operator: &Operator) -> Arc<EtcdCluster> {
     operator.caches.clusters.get(&ObjectRef::new("demo").within("shop")).expect("it exists")
 }
 

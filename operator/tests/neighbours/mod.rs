@@ -97,6 +97,19 @@ fn a_step_that_keeps_failing_keeps_no_member_from_getting_a_pod() {
 }
 
 #[test]
+fn a_step_that_keeps_failing_does_not_keep_an_evicted_pod_from_being_replaced() {
+    let mut cluster = settled(5);
+    cluster.sim.admission.policy = Some(Policy::MemberDeletions);
+    cluster.sim.size = 3;
+    cluster.turns(40);
+
+    let running = cluster.sim.running();
+    cluster.sim.end_pod("demo-1", true);
+    cluster.turns(10);
+    assert_eq!(cluster.sim.running(), running);
+}
+
+#[test]
 fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
     for (size, room, crashed) in [(3, 0, &["demo-1"][..]), (3, 1, &["demo-1"]), (5, 0, &["demo-1", "demo-5"])]
     {

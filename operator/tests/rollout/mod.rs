@@ -161,6 +161,27 @@ fn a_second_bad_edit_goes_to_the_member_that_served_briefly_with_the_first() {
 }
 
 #[test]
+fn a_repair_goes_to_a_member_with_a_node_even_if_another_was_moved_last() {
+    let mut cluster = settled(3);
+    cluster.sim.edit();
+    cluster.turns(40);
+    let last = cluster.sim.world().noted.last_move.expect("the members have moved").member;
+    let failing = if last == "demo-2" { "demo-3" } else { "demo-2" };
+
+    cluster.sim.unplace(&last, "its node is lost");
+    cluster.sim.flaws.push(Flaw {
+        settings: 1,
+        stage: Stage::ServesFor(0),
+        member: Some(failing.to_owned()),
+    });
+    cluster.turns(15);
+    cluster.sim.edit();
+
+    cluster.turns(20);
+    assert!(cluster.sim.has_quorum());
+}
+
+#[test]
 fn a_member_that_only_lacks_a_quorum_keeps_its_pod() {
     let mut cluster = settled(3);
     cluster.sim.hang_node("demo-2");
