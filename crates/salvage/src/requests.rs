@@ -261,7 +261,7 @@ fn initial_members(log: &Log, database: &Database) -> Option<BTreeSet<u64>> {
     if let Some(state) = &log.conf_state
         && !state.voters.is_empty()
     {
-        return Some(state.voters.iter().chain(&state.learners).copied().collect());
+        return Some(state.voters.iter().chain(&state.learners).copied().chain(stored).collect());
     }
 
     // A cluster's first entries add its first members.
