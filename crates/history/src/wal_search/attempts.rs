@@ -52,6 +52,8 @@ pub struct Attempts {
     pub unnamed: Vec<(i64, &'static str)>,
     /// The entries that ask to delete a selected plain key. Without a UID, nothing confirms what they did.
     pub plain_deletions: Vec<i64>,
+    /// The selected keys that were put with a value that is no Kubernetes object.
+    plain: BTreeSet<Bytes>,
     scope: Scope,
     /// The keys that were put since their last range deletion. Visiting only these keeps the time linear.
     written: BTreeSet<Bytes>,
@@ -97,6 +99,9 @@ impl Attempts {
 
         let kv = KeyValue { key: key.clone(), value: put.value.clone(), ..KeyValue::default() };
         let object = self.scope.object(&kv);
+        if object.is_none() && self.scope.selects(&key) {
+            self.plain.insert(key.clone());
+        }
         let effect = Effect::Put {
             checksum: (!put.ignore_value).then(|| checksum(&put.value)),
             lease: (!put.ignore_lease).then_some(put.lease),
@@ -106,18 +111,19 @@ impl Attempts {
     }
 
     fn delete(&mut self, at: i64, position: usize, delete: &DeleteRangeRequest, branches: &[Branch<'_>]) {
+        let range = KeyRange::from_wire(delete.key.clone(), delete.range_end.clone());
+        if self.plain.range(range.start().clone()..).next().is_some_and(|key| range.contains(key)) {
+            self.plain_deletions.push(at);
+        }
+
         let attempt = |conditions| Attempt { at, position, effect: Effect::Delete, conditions };
         if delete.range_end.is_empty() {
             if self.scope.follows(&delete.key) {
                 self.push(Bytes::copy_from_slice(&delete.key), attempt(conditions(branches, &delete.key)));
             }
-            if self.scope.selects(&delete.key) && self.scope.roots.locate(&delete.key).is_none() {
-                self.plain_deletions.push(at);
-            }
             return;
         }
 
-        let range = KeyRange::from_wire(delete.key.clone(), delete.range_end.clone());
         let keys = self.written.range(range.start().clone()..).take_while(|key| range.contains(key));
         let keys = Vec::from_iter(keys.cloned());
         if self.may_hide_keys(&range) {
@@ -143,10 +149,8 @@ impl Attempts {
         let is_attached =
             Condition { target: CompareTarget::Lease, result: CompareResult::Equal, operand: lease };
         for key in keys {
-            self.push(
-                key,
-                Attempt { at, position: 0, effect: Effect::Delete, conditions: [is_attached].into() },
-            );
+            let conditions = [is_attached].into();
+            self.push(key, Attempt { at, position: 0, effect: Effect::Delete, conditions });
         }
     }
 

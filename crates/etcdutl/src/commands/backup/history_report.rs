@@ -75,20 +75,14 @@ impl Report<'_> {
             lines.push(format!("The search ends at revision {last}{time}. Later changes are not shown."));
         }
 
+        let mut add = |hint: &str| lines.push(hint.to_owned());
         if self.findings.has_earlier {
-            lines.push(
-                "To search earlier revisions, pass --since, or `--revisions 1-` to the history command."
-                    .to_owned(),
-            );
+            add("To search earlier revisions, pass --since, or `--revisions 1-` to the history command.");
         } else if self.findings.wal_problems.is_some() {
-            lines.push(
-                "The WAL adds only recent writes. Older values need --snapshot or --archive.".to_owned(),
-            );
+            add("The WAL adds only recent writes. Older values need --snapshot or --archive.");
         } else if first > 2 {
-            lines.push(
-                "Earlier revisions are compacted. To search them, give etcdctl --source-wal-dir, an older --snapshot, or --archive."
-                    .to_owned(),
-            );
+            add("Earlier revisions are compacted. To search them, give etcdctl --source-wal-dir, an older \
+                 --snapshot, or --archive.");
         }
         lines.extend(coverage.problems.iter().map(|problem| format!("INCOMPLETE: {problem}")));
         lines.extend(self.notes());

@@ -536,6 +536,16 @@ fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyh
     run_all(&member, "del a/old; put a/kept 1")?;
     txn(create_if_absent)?;
 
+    // The same, for a range deletion and for a plain key that is named like a Kubernetes object.
+    for (key, deletion) in
+        [("b", "del b c"), ("/registry/services/pay/config", "del /registry/services/pay/config")]
+    {
+        let create = format!("version(\"{key}\") = \"0\"\n\nput {key} default\n\n\n");
+        txn(&create)?;
+        run_all(&member, deletion)?;
+        txn(&create)?;
+    }
+
     // The key seems to expire with the lease.
     let lease = grant(&member)?;
     run_all(&member, "put a/guarded 1")?;
@@ -543,12 +553,9 @@ fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyh
     run_all(&member, &format!("lease revoke {lease}; del a/guarded"))?;
     compact(&member)?;
 
-    for prefix in ["a/old", "a/guarded"] {
+    for keys in ["--prefix=a/old", "--prefix=a/guarded", "--exact-key=b", "--prefix=/registry/services/"] {
         for consent in ["--dry-run", "--accept-wal-values --yes"] {
-            assert_has(
-                &search(&member, 2, &format!("undo --prefix={prefix} {wal} {consent}"))?,
-                "unverified",
-            );
+            assert_has(&search(&member, 2, &format!("undo {keys} {wal} {consent}"))?, "unverified");
         }
     }
     search(&member, 0, &format!("undo --prefix=a/kept {wal} --dry-run"))?;
