@@ -304,23 +304,15 @@ impl Pool {
         loop {
             changed.mark_unchanged();
             if let Some(connection) = self.pick(rotation) {
-                // It may lead to any server, so it does not show that the client's cluster still exists.
-                if connection.cluster_id == identity::UNKNOWN && self.own_cluster.is_known() {
-                    self.reconsider_cluster();
-                }
                 return connection;
             }
 
             let change = async { changed.changed().await.expect("the pool holds the sender") };
-            match self.reconsider_cluster() {
+            match self.own_cluster.reconsider(&self.told_cluster_ids(), self.endpoint_count()) {
                 Some(time) => _ = Box::pin(tokio::time::timeout_at(time, change)).await,
                 None => change.await,
             }
         }
-    }
-
-    fn reconsider_cluster(&self) -> Option<Instant> {
-        self.own_cluster.reconsider(&self.told_cluster_ids(), self.endpoint_count())
     }
 
     /// Returns the cluster ID of each open connection that has told it.

@@ -24,6 +24,8 @@ use crate::{Rpc as _, watch};
 
 /// How long its own cluster must be unreachable before the client follows a minority of its endpoints into another.
 const MINORITY_DELAY: Duration = Duration::from_secs(30);
+/// How often the client asks its own cluster for its ID, once it has seen another.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The cluster ID of a connection that was not asked, or whose server does not tell. Any client may use it.
 pub(super) const UNKNOWN: u64 = 0;
@@ -89,7 +91,7 @@ impl OwnCluster {
         self.seen.send_if_modified(|seen| cluster_id != UNKNOWN && seen.insert(cluster_id));
     }
 
-    /// Checks whether the client's cluster still responds, whenever another is seen. `ask` gets the ID from a connection
+    /// Checks whether the client's cluster still responds, once another has been seen. `ask` gets the ID from a connection
     /// that has told `cluster_id` before. That it is still open shows nothing, because its host may have vanished, or be a
     /// proxy that has outlived the member. Returns when the connection no longer confirms that ID.
     pub async fn find_neighbours<F>(&self, cluster_id: u64, ask: impl Fn() -> F)
@@ -100,19 +102,18 @@ impl OwnCluster {
         loop {
             let seen = changes.borrow_and_update().clone();
             let is_own = cluster_id == self.id.load(Ordering::Relaxed);
-            if is_own && seen.len() > 1 {
-                match ask().await {
-                    Ok(id) if id == cluster_id => self.neighbours().extend(seen),
-                    _ => return,
-                }
+            if !is_own || seen.len() < 2 {
+                changes.changed().await.expect("`self` holds the sender");
+                continue;
             }
-            changes.changed().await.expect("`self` holds the sender");
-        }
-    }
 
-    /// Returns whether any connection has told its cluster.
-    pub fn is_known(&self) -> bool {
-        self.id.load(Ordering::Relaxed) != UNKNOWN
+            match ask().await {
+                Ok(id) if id == cluster_id => self.neighbours().extend(seen),
+                _ => return,
+            }
+            // The old cluster's last member may stop long after the restored ones have started.
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
+        }
     }
 
     /// Sets the cluster of a client that has sent no request yet.
@@ -152,6 +153,7 @@ impl OwnCluster {
         }
 
         let previous = self.id.swap(other, Ordering::Relaxed);
+        self.seen.send_modify(|seen| _ = seen.remove(&previous));
         *missing_since = None;
         tracing::warn!(
             previous,
@@ -175,7 +177,6 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::fake;
 
     fn cluster_one() -> OwnCluster {
         let own = OwnCluster::default();
@@ -226,20 +227,10 @@ mod tests {
         assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, fails)).await.is_ok());
         assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(2))).await.is_ok());
         assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(1))).await.is_err());
-    }
 
-    /// A web server at an outdated address got all calls after a restore.
-    #[tokio::test(start_paused = true)]
-    async fn an_endpoint_without_a_cluster_id_does_not_keep_a_client_from_following_a_restore() {
-        let client = fake::client(3, |_| fake::say(&())).await;
-        let pool = &client.shared.pool;
-        pool.own_cluster.note_connection(1);
-        for slot in &pool.slots()[1..] {
-            slot.state().connection.as_mut().unwrap().cluster_id = 2;
-        }
-
-        pool.ready().await;
-        assert!(pool.own_cluster.admits(2));
+        let stop = Instant::now() + MINORITY_DELAY;
+        let stops_later = async || if Instant::now() < stop { Ok(1) } else { fails().await };
+        assert!(timeout(2 * MINORITY_DELAY, own.find_neighbours(1, stops_later)).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
