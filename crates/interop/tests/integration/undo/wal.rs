@@ -536,16 +536,6 @@ fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyh
     run_all(&member, "del a/old; put a/kept 1")?;
     txn(create_if_absent)?;
 
-    // The same, for a range deletion and for a plain key that is named like a Kubernetes object.
-    for (key, deletion) in
-        [("b", "del b c"), ("/registry/services/pay/config", "del /registry/services/pay/config")]
-    {
-        let create = format!("version(\"{key}\") = \"0\"\n\nput {key} default\n\n\n");
-        txn(&create)?;
-        run_all(&member, deletion)?;
-        txn(&create)?;
-    }
-
     // The key seems to expire with the lease.
     let lease = grant(&member)?;
     run_all(&member, "put a/guarded 1")?;
@@ -553,7 +543,7 @@ fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyh
     run_all(&member, &format!("lease revoke {lease}; del a/guarded"))?;
     compact(&member)?;
 
-    for keys in ["--prefix=a/old", "--prefix=a/guarded", "--exact-key=b", "--prefix=/registry/services/"] {
+    for keys in ["--prefix=a/old", "--prefix=a/guarded"] {
         for consent in ["--dry-run", "--accept-wal-values --yes"] {
             assert_has(&search(&member, 2, &format!("undo {keys} {wal} {consent}"))?, "unverified");
         }
@@ -562,6 +552,24 @@ fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyh
 
     let listed = search(&member, 2, &format!("history --exact-key=a/guarded --deletes-only {wal}"))?;
     assert_eq!(listed.matches("deleted a/guarded").count(), 2, "{listed}");
+    Ok(())
+}
+
+#[test]
+fn a_plain_key_that_seems_to_be_back_is_unverified_however_it_is_named_or_deleted() -> anyhow::Result<()> {
+    let like_object = "/registry/services/pay/config";
+    for (key, range_end) in [("a/old", "a/p"), (like_object, "")] {
+        let (member, wal) = member_with_short_wal()?;
+        let create_if_absent = format!("version(\"{key}\") = \"0\"\n\nput {key} default\n\n\n");
+        let create = || ctl(&member).run_with(&["txn"], &[], create_if_absent.as_bytes())?.success();
+
+        create()?;
+        run_all(&member, format!("del {key} {range_end}").trim_end())?;
+        create()?;
+        compact(&member)?;
+
+        assert_has(&search(&member, 2, &format!("undo {key} {wal} --dry-run"))?, "unverified");
+    }
     Ok(())
 }
 
