@@ -152,11 +152,13 @@ fn revision_flags(cluster: &EtcdCluster, restore: &Restore) -> Vec<String> {
     let is_backed_up =
         status.conditions.iter().any(|condition| condition.type_ == "BackedUp" && condition.status == "True");
 
-    // `--kubernetes` knows only the revisions in the archive.
-    match status.revision_ceiling.is_none() || (is_backed_up && restore.url.is_none()) {
-        true => vec!["--kubernetes".to_owned()],
-        false => vec![format!("--bump-revision={}", revision_bump(cluster)), "--mark-compacted".to_owned()],
+    // `--kubernetes` raises the revision above those in the archive. That is enough if the archive is the cluster's own
+    // and up to date, and it is all that can be done if the operator has recorded no revision.
+    let archive_has_all_revisions = is_backed_up && restore.url.is_none();
+    if archive_has_all_revisions || status.revision_ceiling.is_none() {
+        return vec!["--kubernetes".to_owned()];
     }
+    vec![format!("--bump-revision={}", revision_bump(cluster)), "--mark-compacted".to_owned()]
 }
 
 /// Returns the amount that raises any revision above all that the cluster's clients have seen.

@@ -2,10 +2,19 @@
 //!
 //! Their data holds the member IDs and peer URLs of the original cluster, so they would displace its connections.
 //! A promotion or a restore gives the data new IDs and URLs.
+//!
+//! | The copy (first match) | Its pod |
+//! |---|---|
+//! | Is being promoted | Is left to `promotion`, whose pod gives the data new IDs and starts no member |
+//! | Runs as the only voter | Stays. It has no peer to disturb, and `origins` corrects its peer URL |
+//! | Seems to serve, but the member list cannot be read | Stays, because a PVC's annotation alone is no proof |
+//! | Any other | Is deleted by [`stop`], and `pods` creates no new one |
+//!
+//! In the last three cases, [`block_later_rules`] keeps other members from joining it.
 
 use super::report::Problem;
 use super::step::{Step, Why, doing};
-use super::world::{Member, PodState, World};
+use super::world::{Member, World};
 use super::{Constraints, Decision, pods};
 
 pub(super) const OTHER_NAMESPACE: &str = "OtherNamespace";
@@ -17,58 +26,68 @@ fn copies<'a>(world: &'a World, constraints: &'a Constraints) -> impl Iterator<I
 }
 
 /// Returns a copy that already runs, and has turned out to be the only voter. It needs just a new peer URL.
-pub(super) fn moved_voter<'a>(world: &'a World, constraints: &Constraints) -> Option<&'a Member> {
+pub(super) fn sole_copied_voter<'a>(world: &'a World, constraints: &Constraints) -> Option<&'a Member> {
     let voters = Vec::from_iter(world.roster.as_ref()?.voters());
     let [only] = voters[..] else { return None };
 
     world.member_of(only).filter(|member| constraints.origins.contains_key(&member.name))
 }
 
-/// Returns the member that has no peer and is not about to get one. Its PVC names no namespace, so that it can be moved.
+/// Returns the member that has no peer and is not about to get one. Its PVC names no namespace, so that it can be used in another.
 pub fn single_member(world: &World) -> Option<&Member> {
     let [only] = world.roster.as_ref()?.peers.as_slice() else { return None };
     let stays_single = world.wanted.size <= 1 && world.current().count() == 1;
+    if !stays_single {
+        return None;
+    }
 
-    world.member_of(only).filter(|member| stays_single && member.voted)
+    world.member_of(only).filter(|member| member.voted)
 }
 
 /// Stops the copies that run, because their pods were copied too or their PVCs named no namespace.
 pub(super) fn stop(world: &World, constraints: &Constraints) -> Option<Decision> {
-    // A PVC's annotation alone is no reason to stop members that seem to serve.
     let is_unconfirmed = world.roster.is_none() && !world.is_without_quorum();
-    if is_unconfirmed || moved_voter(world, constraints).is_some() {
+    if is_unconfirmed || sole_copied_voter(world, constraints).is_some() {
         return None;
     }
 
-    copies(world, constraints).find_map(|member| {
-        let pod = member.created_pod().filter(|pod| !matches!(pod.state, PodState::Leaving { .. }))?;
+    copies(world, constraints).filter(|member| !member.is_stopping()).find_map(|member| {
         let text = format!("stopping {}, whose data belongs to another namespace", member.name);
-        Some(Decision::Do(pods::delete(member, pod), doing(Why::Waiting, text)))
+        Some(Decision::Do(pods::delete(member, member.created_pod()?), doing(Why::Waiting, text)))
     })
 }
 
-/// Keeps other members from joining a copy, and fails a promotion that has left the copy's identity unchanged.
-pub(super) fn hold(world: &World, constraints: &Constraints) -> Option<Decision> {
+/// Makes the planner wait while any member is a copy. This rule precedes those that change the member list.
+pub(super) fn block_later_rules(world: &World, constraints: &Constraints) -> Option<Decision> {
     let member = copies(world, constraints).next()?;
-
-    if let Some(order) = world.order.as_ref().filter(|order| member.restore.as_ref() == Some(&order.id))
-        && let Some(error) = &member.raise_failure
-    {
-        let text = format!(
-            "{} is not started, because its data could not be copied for this namespace ({error}). Next: correct the \
-             cause and promote it again, or promote another member",
-            member.name
-        );
-        let step = Step::EndRestore { id: order.id.clone(), outcome: Err(text.clone()) };
-        return Some(Decision::Do(step, doing(Why::Recovering, text)));
+    if let Some(failure) = end_failed_promotion(world, member) {
+        return Some(failure);
     }
 
     let text = format!("the data of {} belongs to another namespace", member.name);
     Some(Decision::Hold(doing(Why::Waiting, text)))
 }
 
+/// Fails the promotion of a copy whose data did not get new IDs. Any other member would start on its original data.
+fn end_failed_promotion(world: &World, copy: &Member) -> Option<Decision> {
+    let (Some(request), Some(error)) = (&world.order, &copy.raise_failure) else { return None };
+    // The failure is that of an earlier request.
+    if copy.restore.as_ref() != Some(&request.id) {
+        return None;
+    }
+
+    let text = format!(
+        "{} is not started, because its data could not be copied for this namespace ({error}). Next: correct the cause \
+         and promote it again, or promote another member",
+        copy.name
+    );
+    let step = Step::EndRestore { id: request.id.clone(), outcome: Err(text.clone()) };
+    Some(Decision::Do(step, doing(Why::Recovering, text)))
+}
+
+/// Reports the copies that need the user.
 pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Problem> {
-    if moved_voter(world, constraints).is_some() {
+    if sole_copied_voter(world, constraints).is_some() {
         return None;
     }
 

@@ -154,7 +154,7 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &|world| repair::move_failing(world, constraints),
         &repair::take_back,
         &|world| pods::replace_finished(world, constraints),
-        &|world| copies::hold(world, constraints),
+        &|world| copies::block_later_rules(world, constraints),
         &pods::replace_first_pod,
         &volumes::grow,
         &fencing::stop,

@@ -1,8 +1,8 @@
 //! The rule by which members move to the spec. It does not depend on why a pod fails:
 //!
 //! - A move is recorded in the cluster's status, and then the member's pod is replaced.
-//! - No second member moves until the first is up. The first can move again, to a corrected or reverted spec.
-//! - Only the annotation `allow-stop` overrides this.
+//! - No member with its own settings moves while another moved voter is down, unless the user sets `allow-stop`.
+//! - A member that was moved last, or is on trial, can move again. That is how a corrected spec reaches it.
 //!
 //! Only two planning rules choose a member to move. `repair` chooses a failing one, and asks [`blocking_voter`] first.
 //! `rollout` chooses a serving one, and waits until all voters serve, which is stricter.
@@ -42,16 +42,27 @@ enum Risk {
     RepeatedTrial,
 }
 
-/// Returns a moved voter that must be up before `member` moves, or `None` if it may move.
+/// Returns a moved voter that must be up before the outdated `member` moves, or `None` if it may move.
 pub(super) fn blocking_voter<'a>(world: &'a World, member: &'a Member) -> Option<&'a Member> {
-    let moved = other_voters(world, member).filter(|other| is_moved(world, other));
-    let down = Vec::from_iter(moved.filter(|other| !is_up_for(world, other, member)));
+    other_voters(world, member).find(|other| must_wait_for(world, member, other))
+}
 
-    match risk_of_move(world, member) {
-        Risk::None => None,
-        Risk::SecondTrial => down.first().copied(),
-        // Only a voter with an earlier spec is disregarded: the spec has changed since that one failed.
-        Risk::RepeatedTrial => down.into_iter().find(|other| !is_outdated(world, other)),
+fn must_wait_for(world: &World, waiting: &Member, other: &Member) -> bool {
+    if !is_moved(world, other) || is_up(world, other) {
+        return false;
+    }
+
+    // An outdated pod with the spec's settings lacks only what belongs to no member, such as new CAs. That may be why
+    // the two are not connected, so it is enough that `other` runs.
+    if has_settings_of_spec(world, waiting) && other.answer.is_some() {
+        return false;
+    }
+
+    match risk_of_move(world, waiting) {
+        Risk::None => false,
+        Risk::SecondTrial => true,
+        // The trial is pointless while the current spec fails on `other`. An outdated pod says nothing about that spec.
+        Risk::RepeatedTrial => !is_outdated(world, other),
     }
 }
 
@@ -73,36 +84,39 @@ fn was_taken_back(world: &World, member: &Member) -> bool {
     has_fallback_settings(world, member) && member.release.as_ref() == Some(&world.wanted.settings.release)
 }
 
-/// Returns whether `moved` has come far enough for `waiting` to follow it.
-fn is_up_for(world: &World, moved: &Member, waiting: &Member) -> bool {
-    // The missing CAs may be why the two are not connected, so running is enough.
-    if has_settings_of_spec(world, waiting) && moved.answer.is_some() {
-        return true;
-    }
-    is_up(world, moved)
-}
-
-/// Returns whether a member serves or, without a quorum, runs and answers its peers. A rejected pod does neither.
+/// Returns whether a member works as well as the cluster allows. With a quorum, it must serve.
 pub(super) fn is_up(world: &World, member: &Member) -> bool {
+    // Its pod works, but only because it does not have the spec.
     if rejection(world, member).is_some() {
         return false;
     }
-    if !world.is_without_quorum() {
-        return world.serves(member) && member.answer.is_some();
+
+    if world.is_without_quorum() {
+        return only_lacks_quorum(world, member);
     }
+    world.serves(member) && member.answer.is_some()
+}
+
+/// Returns whether nothing but the missing quorum is known to keep a member from serving.
+///
+/// | Who runs (first match) | Result |
+/// |---|---|
+/// | Not the member | No |
+/// | Enough voters for a quorum | No: its settings may be why there is none |
+/// | Some of its peers | Only if it is connected to one |
+/// | None of its peers | Yes, unless it is on trial, and did not serve while a peer did |
+fn only_lacks_quorum(world: &World, member: &Member) -> bool {
     let (Some(answer), Some(pod)) = (&member.answer, &member.pod) else { return false };
 
     let voters = other_voters(world, member).count() + 1;
     let running_peers = other_voters(world, member).filter(|other| other.answer.is_some()).count();
     if quorum::is_reached(running_peers + 1, voters) {
-        // Enough voters run, and still there is no quorum. This member's settings may be the cause.
         return false;
     }
     if running_peers > 0 {
         return answer.has_peer;
     }
 
-    // No peer runs, so running is enough, unless the trial has had its chance while a peer served.
     let has_had_chance = other_voters(world, member).any(|other| has_served_beside(other, pod));
     let has_failed_trial = is_on_trial(world, member) && has_had_chance;
     !has_failed_trial
@@ -112,7 +126,7 @@ pub(super) fn is_up(world: &World, member: &Member) -> bool {
 fn has_served_beside(voter: &Member, pod: &Pod) -> bool {
     match voter.absence {
         Some(absence) => absence < pod.age,
-        // Without a quorum, only a cluster of size 0 measures no absence. Its members do not move.
+        // It serves now, or the cluster has size 0, in which no member moves.
         None => true,
     }
 }

@@ -58,9 +58,11 @@ impl Origins {
         world.members.iter().filter_map(foreign).collect()
     }
 
-    /// Returns the writes that record the observed namespaces. A moved sole voter first gets a new peer URL.
+    /// Returns the writes that record the observed namespaces. A copy that is the only voter first gets a new peer URL.
     pub fn updates(&self, world: &World, constraints: &Constraints) -> Vec<Update> {
-        if let Some(peer) = copies::moved_voter(world, constraints).and_then(|member| world.peer(member)) {
+        if let Some(peer) =
+            copies::sole_copied_voter(world, constraints).and_then(|member| world.peer(member))
+        {
             return vec![Update::PeerUrl { name: peer.name.clone(), id: peer.id }];
         }
 

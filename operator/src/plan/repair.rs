@@ -102,7 +102,7 @@ fn needs_repair(world: &World, member: &Member) -> bool {
         // Its pod may never end, so only the record of the move is still to be written.
         member.is_on_lost_node() && !is_move_pending(world, member)
     } else if member.runs() {
-        // Its new settings, if it has any, may be why it expects not to start again.
+        // A member that reports that it might not start again keeps its pod, unless new settings may cause that report.
         let may_stop =
             member.has_served_with_other_settings() || safety::start_obstacle(world, member).is_none();
         may_stop && runs_in_vain(world, member)
@@ -116,7 +116,7 @@ fn will_not_start(world: &World, member: &Member) -> bool {
     if is_on_trial(world, member) || safety::is_allowed(world, &member.name) {
         return true;
     }
-    // Settings seldom cure damage, and the member would then hold those that they do repair.
+    // New settings seldom cure damage. Once moved, this member would block the others, which they may repair.
     if member.is_lost() && !world.has_lost_quorum() {
         return false;
     }
@@ -141,7 +141,8 @@ fn runs_in_vain(world: &World, member: &Member) -> bool {
     let keeps_failing = member.down_for >= FAILURE_LIMIT;
     let has_bad_settings = keeps_failing && is_on_trial(world, member);
 
-    // A member with its own settings may only lack a quorum, so it gets no others.
+    // A member with its own settings may only lack a quorum, so it keeps them. A restart with the same settings is
+    // harmless, and gives it the new CAs that it may lack.
     if world.is_without_quorum() {
         let only_lacks_cas = keeps_failing && has_settings_of_spec(world, member);
         return has_bad_settings || only_lacks_cas || safety::is_allowed(world, &member.name);

@@ -91,6 +91,7 @@ pub(super) fn roll(world: &World, constraints: &Constraints) -> Option<Decision>
             move_member(world, member, safety::stop_step(world, roster, peer, pod), doing(Why::Rolling, text))
         }
         None => {
+            // The leader comes last, so the first member is due, and has an obstacle.
             let text =
                 format!("{text}. The restart of {} is held: {}", first.name, obstacle(first, first_peer)?);
             Some(Decision::Hold(doing(Why::Waiting, text)))

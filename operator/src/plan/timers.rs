@@ -1,4 +1,12 @@
 //! Measures for how long members have been down and faults have lasted, from one observation to the next.
+//!
+//! | Timer | Runs while | An edit of the spec | A restarted operator |
+//! |---|---|---|---|
+//! | `absence` | A voter is not seen serving | | Continues from the status |
+//! | `down_for` | A member is not up, in the sense of `moves` | | Starts at zero |
+//! | `delay` | A change waits for the member | Resets it | Continues from the age of the pod |
+//! | `total_delay` | The same | | Starts at zero |
+//! | `fault` | Serving voters report a fault | | Continues from the status |
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -13,8 +13,12 @@ pub fn correct_claims(world: &World) -> Option<Decision> {
     let may_go = |member: &&Member| !member.leaving && !member.joined && !member.voted;
     let member = world.members.iter().filter(may_go).find(is_wrong)?;
     let Volume::Here { uid, .. } = &member.volume else { return None };
-    let (name, uid) = (member.name.clone(), uid.clone());
+
+    let name = member.name.clone();
+    let uid = uid.clone();
     let doing = doing(Why::Replacing, format!("re-creating the PVC {name} with the new storage settings"));
+
+    // One step in each reconcile: delete the pod, reset the member to "never started", and delete the PVC.
     let step = match member.created_pod() {
         Some(_) if member.is_stopping() => return Some(Decision::Background(doing)),
         Some(pod) => delete(member, pod),

@@ -38,8 +38,9 @@ impl StepContext<'_> {
             }
 
             let pods = self.objects.pods.iter().map(|pod| &**pod);
-            let stopped = Vec::from_iter(pods.filter(|pod| stopped.contains(&pod.name_any())));
-            constraints.add_dry_run(name, result, |resource| total_usage(&stopped, resource));
+            // Their share of a quota is free by the time the new pod is created.
+            let stopped_pods = Vec::from_iter(pods.filter(|pod| stopped.contains(&pod.name_any())));
+            constraints.add_dry_run(name, result, |resource| total_usage(&stopped_pods, resource));
         }
         constraints
     }

@@ -165,7 +165,7 @@ async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Action,
     }
 
     let result = within(Some(RECONCILE_TIMEOUT), async {
-        match ownership::other(operator, cluster).await? {
+        match ownership::claim_or_find_other(operator, cluster).await? {
             None => cluster::reconcile(operator, cluster).await,
             Some(other) => {
                 report_other_operator(operator, cluster, &other).await;

@@ -29,12 +29,15 @@ pub fn manages(operator: &Operator, cluster: &EtcdCluster) -> bool {
 
 /// If another running operator installation manages the cluster, returns the name of its Lease. Otherwise claims the
 /// cluster for this installation and returns `None`.
-pub async fn other(operator: &Operator, cluster: &EtcdCluster) -> Result<Option<String>, Failed> {
+pub async fn claim_or_find_other(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+) -> Result<Option<String>, Failed> {
     if manages(operator, cluster) {
         return Ok(None);
     }
     if let Some(other) = noted(cluster)
-        && is_there(operator, cluster, other).await?
+        && may_be_running(operator, cluster, other).await?
     {
         return Ok(Some(other.to_owned()));
     }
@@ -48,7 +51,9 @@ pub async fn other(operator: &Operator, cluster: &EtcdCluster) -> Result<Option<
     Ok(None)
 }
 
-async fn is_there(operator: &Operator, cluster: &EtcdCluster, lease: &str) -> Result<bool, Failed> {
+/// Returns false once this process has seen the same renewal time, or no Lease, for [`GONE_AFTER`]. It measures that
+/// itself, because the clock of the other installation may differ.
+async fn may_be_running(operator: &Operator, cluster: &EtcdCluster, lease: &str) -> Result<bool, Failed> {
     let Some((namespace, name)) = lease.split_once('/') else { return Ok(false) };
     let leases: Api<Lease> = Api::namespaced(operator.client.clone(), namespace);
     let renewed = match leases.get_opt(name).await {

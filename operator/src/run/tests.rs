@@ -533,12 +533,12 @@ async fn of_two_installations_one_acts_as_long_as_it_is_there() {
         follow(Operator::new(server.client(), settings, Arc::default())).await
     };
     let one = installation("one").await;
-    assert_eq!(ownership::other(&one, &demo(&one)).await.expect("an answer"), None);
+    assert_eq!(ownership::claim_or_find_other(&one, &demo(&one)).await.expect("an answer"), None);
     let other = installation("other").await;
     let seen = demo(&other);
     assert!(!ownership::manages(&other, &seen));
     assert_eq!(
-        ownership::other(&other, &seen).await.expect("an answer").as_deref(),
+        ownership::claim_or_find_other(&other, &seen).await.expect("an answer").as_deref(),
         Some("one/retcd-operator")
     );
     let uid = seen.metadata.uid.clone().unwrap_or_default();
@@ -546,7 +546,7 @@ async fn of_two_installations_one_acts_as_long_as_it_is_there() {
         let (_, since) = memory.other.as_mut().expect("it was seen");
         *since -= ownership::GONE_AFTER;
     });
-    assert_eq!(ownership::other(&other, &seen).await.expect("an answer"), None);
+    assert_eq!(ownership::claim_or_find_other(&other, &seen).await.expect("an answer"), None);
     assert_eq!(server.all("etcdclusters")["demo"]["status"]["operator"], json!("other/retcd-operator"));
 }
 

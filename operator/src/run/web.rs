@@ -21,7 +21,10 @@ pub async fn serve(address: &str, metrics: Arc<Metrics>) -> anyhow::Result<impl 
     Ok(async move {
         loop {
             // Accept errors, such as too many open files, are transient.
-            let Ok((stream, _)) = listener.accept().await else { continue };
+            let Ok((stream, _)) = listener.accept().await else {
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                continue;
+            };
             let metrics = metrics.clone();
             let service = service_fn(move |request| {
                 let answer = answer(&request, &metrics);

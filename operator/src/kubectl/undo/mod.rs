@@ -92,6 +92,7 @@ impl Request<'_> {
             ),
         }
 
+        // etcdctl may save snapshots. While their number is unknown, the PVC is kept.
         workspace.snapshots = None;
         let lost = |cause| anyhow::anyhow!("lost contact with etcdctl ({cause}){}", self.consequence());
         let ending = exec.etcdctl(&self.words, &self.suggested, self.asks).await.map_err(lost)?;
