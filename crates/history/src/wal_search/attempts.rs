@@ -50,10 +50,10 @@ pub struct Attempts {
     pub first: i64,
     /// The entries that may have deleted selected keys without naming them, each with a description.
     pub unnamed: Vec<(i64, &'static str)>,
-    /// The entries that ask to delete a selected plain key. Without a UID, nothing confirms what they did.
-    pub plain_deletions: Vec<i64>,
-    /// The selected keys that were put with a value that is no Kubernetes object.
-    plain: BTreeSet<Bytes>,
+    /// The selected keys that were put with a value that has no UID. Nothing confirms what became of them.
+    pub plain: BTreeSet<Bytes>,
+    /// The entries that revoke a lease.
+    pub revocations: HashSet<i64>,
     scope: Scope,
     /// The keys that were put since their last range deletion. Visiting only these keeps the time linear.
     written: BTreeSet<Bytes>,
@@ -99,7 +99,9 @@ impl Attempts {
 
         let kv = KeyValue { key: key.clone(), value: put.value.clone(), ..KeyValue::default() };
         let object = self.scope.object(&kv);
-        if object.is_none() && self.scope.selects(&key) {
+        if self.scope.selects(&key)
+            && object.as_ref().is_none_or(|one| one.uid.is_none() && !one.is_encrypted)
+        {
             self.plain.insert(key.clone());
         }
         let effect = Effect::Put {
@@ -111,11 +113,6 @@ impl Attempts {
     }
 
     fn delete(&mut self, at: i64, position: usize, delete: &DeleteRangeRequest, branches: &[Branch<'_>]) {
-        let range = KeyRange::from_wire(delete.key.clone(), delete.range_end.clone());
-        if self.plain.range(range.start().clone()..).next().is_some_and(|key| range.contains(key)) {
-            self.plain_deletions.push(at);
-        }
-
         let attempt = |conditions| Attempt { at, position, effect: Effect::Delete, conditions };
         if delete.range_end.is_empty() {
             if self.scope.follows(&delete.key) {
@@ -124,6 +121,7 @@ impl Attempts {
             return;
         }
 
+        let range = KeyRange::from_wire(delete.key.clone(), delete.range_end.clone());
         let keys = self.written.range(range.start().clone()..).take_while(|key| range.contains(key));
         let keys = Vec::from_iter(keys.cloned());
         if self.may_hide_keys(&range) {
@@ -145,6 +143,7 @@ impl Attempts {
             self.unnamed.push((at, "the revocation or expiry of a lease"));
         }
         self.revoked.insert(lease);
+        self.revocations.insert(at);
 
         let is_attached =
             Condition { target: CompareTarget::Lease, result: CompareResult::Equal, operand: lease };

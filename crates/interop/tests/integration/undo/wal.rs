@@ -574,6 +574,21 @@ fn a_plain_key_that_seems_to_be_back_is_unverified_however_it_is_named_or_delete
 }
 
 #[test]
+fn failed_updates_do_not_hide_the_deletion_of_a_key_that_is_older_than_the_wal() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    run_all(&member, "del a/old")?;
+    for _ in 0..3 {
+        let update_if_present = b"version(\"a/old\") > \"0\"\n\nput a/old update\n\n\n";
+        ctl(&member).run_with(&["txn"], &[], update_if_present)?.success()?;
+    }
+    run_all(&member, "put a/old default")?;
+    compact(&member)?;
+
+    assert_has(&search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?, "unverified");
+    Ok(())
+}
+
+#[test]
 fn a_copy_under_a_lease_does_not_replace_a_permanent_key() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     let lease = grant(&member)?;
