@@ -13,8 +13,9 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
+use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
@@ -24,8 +25,6 @@ use crate::{Rpc as _, watch};
 
 /// How long its own cluster must be unreachable before the client follows a minority of its endpoints into another.
 const MINORITY_DELAY: Duration = Duration::from_secs(30);
-/// How often the client asks its own cluster for its ID, once it has seen another.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The cluster ID of a connection that was not asked, or whose server does not tell. Any client may use it.
 pub(super) const UNKNOWN: u64 = 0;
@@ -33,11 +32,16 @@ pub(super) const UNKNOWN: u64 = 0;
 /// Asks for the cluster ID with a watch that every server refuses. That needs no login and no leader.
 pub(super) async fn ask_cluster_id(connection: Connection) -> Result<u64, Error> {
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::heartbeat())) };
+
+    // A gRPC proxy ends a stream whose requests have ended, so they end only with this function. That also closes the
+    // stream, which would otherwise keep the connection open for ever.
+    let (sender, requests) = mpsc::channel(1);
+    sender.try_send(request).expect("the channel is empty");
+
     let refusal = async {
         let mut grpc = Grpc::new(connection.clone());
         grpc.ready().await?;
-        // A gRPC proxy ends a stream whose requests have ended.
-        let requests = tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
+        let requests = tonic::Request::new(ReceiverStream::new(requests));
         let codec = ProstCodec::<pb::WatchRequest, pb::WatchResponse>::default();
         let mut responses = grpc.streaming(requests, PathAndQuery::from_static(watch::PATH), codec).await?;
         responses.get_mut().message().await
@@ -91,7 +95,7 @@ impl OwnCluster {
         self.seen.send_if_modified(|seen| cluster_id != UNKNOWN && seen.insert(cluster_id));
     }
 
-    /// Checks whether the client's cluster still responds, once another has been seen. `ask` gets the ID from a connection
+    /// Checks whether the client's cluster still responds, whenever another is seen. `ask` gets the ID from a connection
     /// that has told `cluster_id` before. That it is still open shows nothing, because its host may have vanished, or be a
     /// proxy that has outlived the member. Returns when the connection no longer confirms that ID.
     pub async fn find_neighbours<F>(&self, cluster_id: u64, ask: impl Fn() -> F)
@@ -102,17 +106,13 @@ impl OwnCluster {
         loop {
             let seen = changes.borrow_and_update().clone();
             let is_own = cluster_id == self.id.load(Ordering::Relaxed);
-            if !is_own || seen.len() < 2 {
-                changes.changed().await.expect("`self` holds the sender");
-                continue;
+            if is_own && seen.len() > 1 {
+                match ask().await {
+                    Ok(id) if id == cluster_id => self.neighbours().extend(seen),
+                    _ => return,
+                }
             }
-
-            match ask().await {
-                Ok(id) if id == cluster_id => self.neighbours().extend(seen),
-                _ => return,
-            }
-            // The old cluster's last member may stop long after the restored ones have started.
-            let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
+            changes.changed().await.expect("`self` holds the sender");
         }
     }
 
@@ -153,7 +153,6 @@ impl OwnCluster {
         }
 
         let previous = self.id.swap(other, Ordering::Relaxed);
-        self.seen.send_modify(|seen| _ = seen.remove(&previous));
         *missing_since = None;
         tracing::warn!(
             previous,
@@ -227,10 +226,6 @@ mod tests {
         assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, fails)).await.is_ok());
         assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(2))).await.is_ok());
         assert!(timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(1))).await.is_err());
-
-        let stop = Instant::now() + MINORITY_DELAY;
-        let stops_later = async || if Instant::now() < stop { Ok(1) } else { fails().await };
-        assert!(timeout(2 * MINORITY_DELAY, own.find_neighbours(1, stops_later)).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

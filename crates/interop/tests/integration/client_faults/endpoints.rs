@@ -78,6 +78,24 @@ fn a_client_does_not_mix_two_clusters() -> Result<()> {
     })
 }
 
+/// The stream stayed open, and with it every connection that the client had replaced.
+#[test]
+fn asking_for_the_cluster_id_leaves_no_stream_open() -> Result<()> {
+    let cluster = Cluster::start(&[&oracle(); 2], &[])?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let client = runtime.block_on(connect(cluster.members.iter().map(Member::client_url)))?;
+    runtime.block_on(client.kv().put("key", "value"))?;
+
+    for member in &cluster.members {
+        let started = r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
+        eventually("the client has asked", || Ok(member.metric(started)? >= 1.0))?;
+        eventually("the stream is closed", || {
+            Ok(member.metric("etcd_debugging_mvcc_watch_stream_total")? == 0.0)
+        })?;
+    }
+    Ok(())
+}
+
 /// A learner refuses the request that tells the cluster ID. Its connection was used for writes after the promotion.
 #[test]
 fn a_promoted_learner_of_another_cluster_gets_no_write() -> Result<()> {
