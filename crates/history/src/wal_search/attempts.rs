@@ -9,6 +9,7 @@ use proto::mvccpb::KeyValue;
 use types::KeyRange;
 
 use super::writes::{Branch, Operation, writes};
+use crate::churn::TRANSIENT;
 use crate::{Scope, Selector};
 
 pub struct Attempt {
@@ -31,8 +32,9 @@ pub enum Effect {
         /// Whether the value is terminating or encrypted.
         may_begin_deletion: bool,
     },
-    /// This includes the revocation or expiry of the key's lease.
     Delete,
+    /// The revocation or expiry of the key's lease.
+    Expire,
 }
 
 #[derive(Clone, Copy)]
@@ -50,10 +52,8 @@ pub struct Attempts {
     pub first: i64,
     /// The entries that may have deleted selected keys without naming them, each with a description.
     pub unnamed: Vec<(i64, &'static str)>,
-    /// The selected keys that were put with a value that has no UID. Nothing confirms what became of them.
-    pub plain: BTreeSet<Bytes>,
-    /// The entries that revoke a lease.
-    pub revocations: HashSet<i64>,
+    /// The entries that may have deleted a selected key, unless that would be churn whatever else has happened.
+    pub deletions: Vec<i64>,
     scope: Scope,
     /// The keys that were put since their last range deletion. Visiting only these keeps the time linear.
     written: BTreeSet<Bytes>,
@@ -99,11 +99,6 @@ impl Attempts {
 
         let kv = KeyValue { key: key.clone(), value: put.value.clone(), ..KeyValue::default() };
         let object = self.scope.object(&kv);
-        if self.scope.selects(&key)
-            && object.as_ref().is_none_or(|one| one.uid.is_none() && !one.is_encrypted)
-        {
-            self.plain.insert(key.clone());
-        }
         let effect = Effect::Put {
             checksum: (!put.ignore_value).then(|| checksum(&put.value)),
             lease: (!put.ignore_lease).then_some(put.lease),
@@ -143,17 +138,21 @@ impl Attempts {
             self.unnamed.push((at, "the revocation or expiry of a lease"));
         }
         self.revoked.insert(lease);
-        self.revocations.insert(at);
 
         let is_attached =
             Condition { target: CompareTarget::Lease, result: CompareResult::Equal, operand: lease };
         for key in keys {
             let conditions = [is_attached].into();
-            self.push(key, Attempt { at, position: 0, effect: Effect::Delete, conditions });
+            self.push(key, Attempt { at, position: 0, effect: Effect::Expire, conditions });
         }
     }
 
     fn push(&mut self, key: Bytes, attempt: Attempt) {
+        let is_ignored_expiry = matches!(attempt.effect, Effect::Expire) && !self.scope.includes_expired;
+        let is_churn = is_ignored_expiry || self.scope.is_any_of(&key, &TRANSIENT);
+        if attempt.is_deletion() && self.scope.selects(&key) && (!is_churn || self.scope.names(&key)) {
+            self.deletions.push(attempt.at);
+        }
         self.by_key.entry(key).or_default().push(attempt);
     }
 
@@ -170,7 +169,7 @@ impl Attempts {
 
 impl Attempt {
     pub fn is_deletion(&self) -> bool {
-        matches!(self.effect, Effect::Delete)
+        matches!(self.effect, Effect::Delete | Effect::Expire)
     }
 
     pub fn needs_earlier_value(&self) -> bool {

@@ -101,7 +101,7 @@ impl KeyState {
         let before = attempt.conditions.iter().try_fold(self, Self::assume)?;
         match attempt.effect {
             Effect::Put { checksum, lease, .. } => before.put(checksum, lease, revision),
-            Effect::Delete => Some(Self::ABSENT),
+            Effect::Delete | Effect::Expire => Some(Self::ABSENT),
         }
     }
 

@@ -91,9 +91,7 @@ impl Findings {
         self.wal_problems = Some(problems);
         let has_rows = self.rows(query).next().is_some_and(|row| row.revisions.wal_indexes().is_some());
         let has_incidents = self.incidents.iter().any(|incident| incident.wal_entries.is_some());
-        let plain = attempts.plain.iter().flat_map(|key| &attempts.by_key[key]);
-        let mut requests = plain.filter(|one| one.is_deletion() && !attempts.revocations.contains(&one.at));
-        if has_rows || has_incidents || requests.any(|one| bounds.unknown_at(one.at).is_some()) {
+        if has_rows || has_incidents || attempts.deletions.iter().any(|at| bounds.unknown_at(*at).is_some()) {
             let problem =
                 "what only the WAL shows is unverified, because it records requests without their results";
             self.coverage.problems.push(problem.to_owned());

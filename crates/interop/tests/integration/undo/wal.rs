@@ -589,6 +589,22 @@ fn failed_updates_do_not_hide_the_deletion_of_a_key_that_is_older_than_the_wal()
 }
 
 #[test]
+fn a_failed_write_does_not_hide_the_expiry_of_a_named_key() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let lease = grant(&member)?;
+    run_all(&member, &format!("put a/1 custom --lease={lease}"))?;
+    let failing = b"value(\"b\") = \"other\"\n\nput a/1 default\n\n\n";
+    ctl(&member).run_with(&["txn"], &[], failing)?.success()?;
+    run_all(&member, &format!("lease revoke {lease}; put a/1 default"))?;
+    compact(&member)?;
+
+    for (keys, code) in [("a/1", 2), ("--prefix=a/ --without-leases", 2), ("--prefix=a/", 0)] {
+        search(&member, code, &format!("undo {keys} {wal} --dry-run"))?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_copy_under_a_lease_does_not_replace_a_permanent_key() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     let lease = grant(&member)?;
