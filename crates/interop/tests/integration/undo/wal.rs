@@ -299,7 +299,9 @@ fn a_pod_that_was_replaced_before_the_accident_leaves_no_doubt() -> anyhow::Resu
     let undo = format!("undo --kube-namespace=shop {wal}");
     let undone = search(&objects.member, 0, &format!("{undo} --accept-wal-values --yes"))?;
     assert_has(&undone, "Restored 2 keys");
-    assert_has(&search(&objects.member, 0, &format!("{undo} --dry-run"))?, "No matching changes");
+
+    // A search cannot verify what it infers about the deletions in the WAL.
+    assert_has(&search(&objects.member, 2, &format!("{undo} --dry-run"))?, "No matching changes");
     Ok(())
 }
 
