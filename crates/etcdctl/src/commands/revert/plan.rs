@@ -68,6 +68,8 @@ pub enum Controllers {
 /// The deleted keys that are neither restored nor skipped.
 #[derive(Clone, Default)]
 pub struct Account {
+    /// The number of all deletions that were found, restored or not.
+    pub deletions: usize,
     pub present: usize,
     /// Those of the present keys that have another value or UID.
     pub different: Vec<Bytes>,

@@ -150,16 +150,21 @@ fn the_new_snapshot_is_deleted_only_if_nothing_else_was_lost() -> anyhow::Result
     Ok(())
 }
 
-/// An object with the same UID counts as present again, but may be an older copy.
 #[test]
-fn the_new_snapshot_is_kept_if_a_deleted_key_is_present_again() -> anyhow::Result<()> {
-    let member = Member::start(&oracle(), &[])?;
-    let older = save(&member, "older.db")?;
-    run_all(&member, "put a/1 1; put a/2 2; del a/ --prefix; put a/1 1")?;
+fn the_new_snapshot_is_kept_unless_every_deletion_was_undone() -> anyhow::Result<()> {
+    for other in ["put a/1 1", "put a/3 3 --lease=LEASE; lease revoke LEASE"] {
+        let member = Member::start(&oracle(), &[])?;
+        let older = save(&member, "older.db")?;
+        run_all(&member, "put a/1 1; put a/2 2; del a/ --prefix")?;
+        run_all(&member, &other.replace("LEASE", &grant(&member)?))?;
 
-    let undo = format!("undo --prefix=a/ --deletes-only --revisions=4 --snapshot={older} --yes");
-    assert_has(&search(&member, 0, &undo)?, "Present again: 1");
-    assert_eq!(scratch_files(&member)?.len(), 1);
+        search(
+            &member,
+            0,
+            &format!("undo --prefix=a/ --deletes-only --revisions=4 --snapshot={older} --yes"),
+        )?;
+        assert_eq!(scratch_files(&member)?.len(), 1, "{other}");
+    }
     Ok(())
 }
 

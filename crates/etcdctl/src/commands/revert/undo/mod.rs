@@ -386,11 +386,11 @@ impl Undo {
         if !plan.is_complete() {
             return Err(Failure::silent(INCOMPLETE));
         }
-        // The accident may have been larger than the chosen revisions, and a key that is back may have older data.
+        // The snapshot may have the only copy of any deleted value that was not written back.
         if written.keys > 0
             && plan.unverified.is_empty()
             && plan.unchecked.is_empty()
-            && plan.account.is_some_and(|account| account.outside.is_empty() && account.present == 0)
+            && plan.account.is_some_and(|account| account.deletions == written.keys)
             && let Err(error) = self.sources.evidence.release_snapshot(&self.scope, revisions.first)
         {
             eprintln!("Warning: {error}");

@@ -69,7 +69,7 @@ impl<'a> Choice<'a> {
             scope,
             undo,
             keys: Vec::new(),
-            account: Account::default(),
+            account: Account { deletions: all.len(), ..Account::default() },
             open_outside: Vec::new(),
             keys_by_uid,
         };
