@@ -153,6 +153,8 @@ impl OwnCluster {
         }
 
         let previous = self.id.swap(other, Ordering::Relaxed);
+        // The previous cluster has not run beside the new one. This also lets the new connections look for neighbours.
+        self.seen.send_modify(|seen| _ = seen.remove(&previous));
         *missing_since = None;
         tracing::warn!(
             previous,
@@ -215,6 +217,21 @@ mod tests {
         tokio::time::sleep_until(own.reconsider(&[3], 3).unwrap()).await;
         own.reconsider(&[3], 3);
         assert!(own.admits(3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_restore_other_clusters_are_neighbours_but_the_previous_one_is_not() {
+        let own = cluster_one();
+        own.note_connection(3);
+
+        let restore = async {
+            tokio::task::yield_now().await;
+            own.reconsider(&[2, 2, 3], 3);
+        };
+        let _ = tokio::join!(timeout(MINORITY_DELAY, own.find_neighbours(2, async || Ok(2))), restore);
+
+        assert_eq!(own.reconsider(&[3], 3), None);
+        assert!(own.reconsider(&[1], 3).is_some());
     }
 
     /// A connection to HAProxy outlived its member, and kept the client from following a restore.
