@@ -108,7 +108,7 @@ impl OwnCluster {
             let is_own = cluster_id == self.id.load(Ordering::Relaxed);
             if is_own && seen.len() > 1 {
                 match ask().await {
-                    Ok(id) if id == cluster_id => self.neighbours().extend(seen),
+                    Ok(id) if id == cluster_id => self.neighbours().extend(seen.difference(&[id].into())),
                     _ => return,
                 }
             }
@@ -133,6 +133,8 @@ impl OwnCluster {
     /// Decides whether to change the cluster, given the IDs that the open connections have told, among `endpoints`. Returns when
     /// to look for a connection again, or `None` if only a new connection can help.
     pub fn reconsider(&self, open: &[u64], endpoints: usize) -> Option<Instant> {
+        // The lock keeps two calls from both changing the cluster.
+        let mut missing_since = self.missing_since();
         let now = Instant::now();
         if open.iter().any(|id| self.admits(*id)) {
             return Some(now);
@@ -140,7 +142,6 @@ impl OwnCluster {
 
         let count = |id: u64| open.iter().filter(|other| **other == id).count();
         let other = open.iter().copied().max_by_key(|id| count(*id))?;
-        let mut missing_since = self.missing_since();
         if !types::quorum::is_reached(count(other), endpoints) {
             if self.neighbours().contains(&other) {
                 return None;
@@ -222,6 +223,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn after_a_restore_other_clusters_are_neighbours_but_the_previous_one_is_not() {
         let own = cluster_one();
+        let _ = timeout(MINORITY_DELAY, own.find_neighbours(1, async || Ok(1))).await;
         own.note_connection(3);
 
         let restore = async {
