@@ -61,7 +61,8 @@ pub(super) async fn restore(
 
 /// Describes a restore that was deleted before the cluster switched to its data.
 fn cancelled_text(restore: &EtcdRestore) -> String {
-    let (name, cluster) = (restore.name_any(), &restore.spec.cluster);
+    let name = restore.name_any();
+    let cluster = &restore.spec.cluster;
     match &restore.spec.member {
         None => format!("{name} was cancelled. {cluster} is unchanged"),
         // A promotion begins with a single write, which the operator may have planned before the deletion.
