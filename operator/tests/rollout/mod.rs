@@ -169,6 +169,7 @@ fn a_repair_goes_to_a_member_with_a_node_even_if_another_was_moved_last() {
     let failing = if last == "demo-2" { "demo-3" } else { "demo-2" };
 
     cluster.sim.unplace(&last, "its node is lost");
+    cluster.sim.away = vec![last.clone()];
     cluster.sim.flaws.push(Flaw {
         settings: 1,
         stage: Stage::ServesFor(0),
