@@ -1,11 +1,8 @@
 //! Reads history for unsynced watchers.
 //!
-//! History is read in *windows*. A window is a range of revisions that is read once and serves all watchers whose next
-//! revision lies in it. Windows are read alternately for the watcher that lags most and for the watcher that lags
-//! least. A watcher that starts at revision 1 therefore does not hold up watchers that have almost caught up.
-//!
-//! A window holds at most 1000 revisions, or fewer if they are large. It leaves out the keys that no unsynced watcher
-//! needs, so it is read again for a watcher of other keys that arrives later.
+//! History is read in [windows](super::window), alternately for the watcher that lags most and for the watcher that lags
+//! least. A watcher that starts at revision 1 therefore does not hold up watchers that have almost caught up. Reading a
+//! window takes several steps if it skips many other keys. A watcher of such keys that arrives later needs a new window.
 //!
 //! If history cannot be read, the read is retried. After [`GIVE_UP_AFTER`], the watchers that need it are cancelled as if
 //! it had been compacted, because that is the response after which clients read the current state and watch again.
@@ -17,21 +14,16 @@ use std::time::Duration;
 use types::KeyRange;
 
 use super::HistoryError;
-use super::batch::{self, BatchMaker, EventPosition};
+use super::batch::{self, EventPosition};
 use super::key_set::KeySet;
-use super::worker::{HubWorker, RETRY_INTERVAL, State, Watcher};
-use crate::event::{Event, RevisionEvents};
+use super::window::{Scan, WINDOW_BYTES, Window, event};
+use super::worker::{HubWorker, RETRY_INTERVAL, State};
+use crate::event::RevisionEvents;
 
-/// The maximum number of revisions that are read from history at a time. One such read serves all unsynced watchers
-/// that need those revisions.
-const WINDOW_REVISIONS: usize = 1000;
-/// The number of revisions requested from the store per call.
-const PART_REVISIONS: usize = 32;
-/// When history is read for unsynced watchers, no more revisions are added to the current read once its records total
-/// this many bytes.
-const WINDOW_BYTES: usize = 4 << 20;
 /// With a memory limit, this many lagging streams get responses of the full size. More streams divide that total.
 const FULL_SIZE_STREAMS: usize = 16;
+/// One scan for the watcher that lags most, and one for the watcher that lags least.
+const MAX_SCANS: usize = 2;
 /// The maximum number of watchers served in one step.
 const WATCHERS_PER_STEP: usize = 512;
 /// How long unreadable history is retried. A member that is quarantined or repaired closes its streams sooner.
@@ -46,7 +38,10 @@ pub(crate) struct CatchUp {
     max_revision_bytes: Option<usize>,
     /// The unsynced watchers, each as (next revision that it needs, index of the watcher), ordered by revision.
     waiting: BTreeSet<(i64, u32)>,
+    /// The last window that was served.
     window: Option<Window>,
+    /// The windows that are being read, ordered by their first revisions. There are at most [`MAX_SCANS`].
+    scans: Vec<Scan>,
     serve_nearest: bool,
     /// After a failure to read history, the earliest time of the next attempt.
     pub(crate) not_before: Option<Duration>,
@@ -92,56 +87,14 @@ impl CatchUp {
         let picked = if self.serve_nearest { self.waiting.last() } else { self.waiting.first() };
         picked.map(|(revision, _)| *revision)
     }
-}
 
-/// The events of `keys` in the revisions `from..=to`.
-struct Window {
-    keys: KeySet,
-    from: i64,
-    to: i64,
-    revisions: Vec<Arc<RevisionEvents>>,
-    /// All events, sorted by key and then by revision.
-    by_key: Vec<EventPosition>,
-    batches: BatchMaker,
-}
-
-impl Window {
-    fn new(keys: KeySet, from: i64, to: i64, revisions: Vec<Arc<RevisionEvents>>) -> Self {
-        let positions =
-            |at: usize| (0..revisions[at].events.len()).map(move |event| (at as u32, event as u32));
-        let mut by_key: Vec<_> = (0..revisions.len()).flat_map(positions).collect();
-        let key = |position: &EventPosition| &event(&revisions, *position).key;
-        by_key.sort_unstable_by(|a, b| key(a).cmp(key(b)).then(a.cmp(b)));
-        Self { keys, from, to, revisions, by_key, batches: BatchMaker::default() }
+    /// Removes the scan that this turn continues. Returns `None` if a new one should begin at `wanted`.
+    fn take_scan(&mut self, wanted: i64) -> Option<Scan> {
+        let of_this_turn = if self.serve_nearest { MAX_SCANS - 1 } else { 0 };
+        let holding = self.scans.iter().position(|scan| scan.holds(wanted));
+        let index = holding.or((self.scans.len() == MAX_SCANS).then_some(of_this_turn))?;
+        Some(self.scans.remove(index))
     }
-
-    fn holds(&self, revision: i64) -> bool {
-        (self.from..=self.to).contains(&revision)
-    }
-
-    /// Returns the events in this range of revisions that `watcher` needs, in revision order.
-    fn select(&self, watcher: &Watcher) -> Vec<EventPosition> {
-        let key = |position: &EventPosition| &event(&self.revisions, *position).key;
-        let start = watcher.range.start();
-        let from = self.by_key.partition_point(|position| key(position) < start);
-        let rest = &self.by_key[from..];
-        let inside = match &*watcher.range {
-            KeyRange::Single(only) => rest.partition_point(|position| key(position) == only),
-            KeyRange::Span(_, end) => rest.partition_point(|position| key(position) < end),
-            KeyRange::From(_) => rest.len(),
-        };
-        let wanted = |position: &&EventPosition| {
-            let event = event(&self.revisions, **position);
-            event.revision.main >= watcher.min_revision && watcher.filters.pass(event.kind)
-        };
-        let mut positions: Vec<_> = rest[..inside].iter().filter(wanted).copied().collect();
-        positions.sort_unstable();
-        positions
-    }
-}
-
-fn event(revisions: &[Arc<RevisionEvents>], (revision, event): EventPosition) -> &Event {
-    &revisions[revision as usize].events[event as usize]
 }
 
 /// How many of the events that a watcher needs fit into its next response.
@@ -216,7 +169,7 @@ impl HubWorker {
             self.cancel_watchers_before(compacted, compacted);
         }
         let Some(wanted) = self.catch_up.pick() else {
-            (self.catch_up.window, self.catch_up.failures) = (None, None);
+            (self.catch_up.window, self.catch_up.scans, self.catch_up.failures) = (None, Vec::new(), None);
             return Ok(());
         };
         let cached = self.catch_up.window.take().filter(|window| {
@@ -226,7 +179,8 @@ impl HubWorker {
         let window = match cached {
             Some(window) => window,
             None => match self.read_window(wanted) {
-                Ok(window) => window,
+                Ok(Some(window)) => window,
+                Ok(None) => return Ok(()),
                 // The revisions were compacted while they were being read. The next step cancels the watchers that need
                 // them.
                 Err(HistoryError::Compacted) => return Ok(()),
@@ -261,27 +215,26 @@ impl HubWorker {
         waiting.filter_map(|(_, at)| Some(&*self.watchers[*at as usize].as_ref()?.range))
     }
 
-    fn read_window(&mut self, from: i64) -> Result<Window, HistoryError> {
+    /// Takes one step towards a window for the watchers that wait at `wanted`. Returns a window once one is complete.
+    fn read_window(&mut self, wanted: i64) -> Result<Option<Window>, HistoryError> {
+        let mut scan =
+            self.catch_up.take_scan(wanted).unwrap_or_else(|| Scan::new(self.needed_keys(), wanted));
+
+        // A watcher that is further ahead does not wait for this scan, which ends early instead.
+        if scan.is_behind(wanted) || scan.step(&*self.shared.history, self.revision, self.response_bytes())? {
+            return Ok(Some(Window::new(scan)));
+        }
+        self.catch_up.scans.push(scan);
+        self.catch_up.scans.sort_by_key(Scan::first_revision);
+        Ok(None)
+    }
+
+    fn needed_keys(&self) -> KeySet {
         // With more watchers, sorting their ranges would cost more than it saves.
-        let keys = match self.catch_up.len() <= WATCHERS_PER_STEP {
+        match self.catch_up.len() <= WATCHERS_PER_STEP {
             true => KeySet::union(self.ranges_of(self.catch_up.waiting.iter())),
             false => KeySet::all(),
-        };
-
-        let (mut revisions, mut count, mut bytes, mut to) = (Vec::new(), 0, 0, from - 1);
-        let limit = self.response_bytes();
-        while to < self.revision && count < WINDOW_REVISIONS && bytes < limit.unwrap_or(WINDOW_BYTES) {
-            let most = PART_REVISIONS.min(WINDOW_REVISIONS - count);
-            let room = limit.map_or(usize::MAX, |limit| limit - bytes);
-            let part =
-                self.shared.history.scan(to + 1, self.revision, most, room, &|key| keys.contains(key))?;
-
-            to = part.to;
-            count += part.count;
-            bytes += part.bytes;
-            revisions.extend(part.revisions);
         }
-        Ok(Window::new(keys, from, to, revisions))
     }
 
     /// Serves the watchers that wait for a revision in `window`. A watcher whose previous values cannot be read keeps
@@ -290,8 +243,14 @@ impl HubWorker {
         let mut result = Ok(());
         let due: Vec<_> = self.catch_up.due(&window).copied().collect();
         for (min_revision, at) in due {
+            let watcher = self.watchers[at as usize].as_ref();
+            // A watcher of other keys may have arrived while the window was being read.
+            if watcher.is_some_and(|watcher| !window.keys.covers(&watcher.range)) {
+                continue;
+            }
             self.catch_up.waiting.remove(&(min_revision, at));
-            let Some(watcher) = self.watchers[at as usize].as_ref() else { continue };
+            let Some(watcher) = watcher else { continue };
+
             let prev_kv = watcher.prev_kv;
             let mut positions = window.select(watcher);
             let next = match self.extent(&window.revisions, &positions, prev_kv) {
@@ -348,7 +307,8 @@ impl HubWorker {
 mod tests {
     use super::*;
     use crate::Store;
-    use crate::watch::{History, Hub, Options, Outgoing, WatchRequest};
+    use crate::watch::window::WINDOW_REVISIONS;
+    use crate::watch::{History, Hub, Options, Outgoing, Stream, WatchRequest};
 
     /// Returns the number of events in each response to a watcher that reads 50 revisions of 1 KB from history.
     fn responses(limit: Option<usize>) -> Vec<usize> {
@@ -383,42 +343,106 @@ mod tests {
         assert_eq!(responses(Some(40_000)), [40, 10]);
     }
 
-    /// Writes the watched key, `others` values of `other_bytes` to another key, and the watched key again. Returns the
-    /// header revision of each response to a watcher that reads all of that from history.
-    fn headers(others: usize, other_bytes: usize, limit: Option<usize>) -> Vec<i64> {
+    /// Returns a store with one revision for each key and value size, from revision 2 on.
+    fn store_with(writes: &[&[(&'static str, usize)]]) -> Arc<Store> {
         let disk = Arc::new(env::sim::SimDisk::new());
         let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
         let store = Arc::new(Store::open(backend).unwrap().0);
-        let watched = [("watched", 1)];
-        for (key, bytes) in [&watched[..], &vec![("other", other_bytes); others], &watched].concat() {
+        for (key, bytes) in writes.concat() {
             let mut txn = store.write();
             txn.put(key.into(), vec![7; bytes].into(), types::LeaseId(0)).unwrap();
             txn.commit(backend::WriteSet::default());
         }
+        store
+    }
 
-        let (hub, mut worker) = Hub::new(store, Options::default());
+    fn watch(hub: &Hub, key: &'static str, start_revision: i64) -> Stream {
+        let stream = hub.stream(|| {});
+        stream
+            .create(WatchRequest { start_revision, ..WatchRequest::new(KeyRange::Single(key.into())) })
+            .unwrap();
+        stream
+    }
+
+    /// Takes the queued responses. Returns the header revision and the number of events of each.
+    fn take_events(stream: &Stream) -> Vec<(i64, usize)> {
+        let describe = |outgoing| match outgoing {
+            Outgoing::Events { revision, batch, .. } => Some((revision, batch.len())),
+            _ => None,
+        };
+        stream.take().into_iter().filter_map(describe).collect()
+    }
+
+    /// Returns the responses to a watcher that reads all of `writes` to the key "watched" from history.
+    fn catch_up(writes: &[&[(&'static str, usize)]], limit: Option<usize>) -> Vec<(i64, usize)> {
+        let (hub, mut worker) = Hub::new(store_with(writes), Options::default());
         if let Some(bytes) = limit {
             worker.limit_catch_up(bytes);
         }
-        let stream = hub.stream(|| {});
-        let range = KeyRange::Single("watched".into());
-        stream.create(WatchRequest { start_revision: 2, ..WatchRequest::new(range) }).unwrap();
-        while worker.step(Duration::ZERO).busy {}
+        let stream = watch(&hub, "watched", 2);
 
-        let header = |outgoing| match outgoing {
-            Outgoing::Events { revision, .. } => Some(revision),
-            _ => None,
-        };
-        stream.take().into_iter().filter_map(header).collect()
+        // Taking the responses after each step keeps the queue from filling.
+        let mut responses = take_events(&stream);
+        while worker.step(Duration::ZERO).busy {
+            responses.extend(take_events(&stream));
+        }
+        [responses, take_events(&stream)].concat()
     }
 
-    /// The first response had the newest revision, so a client that resumed from it lost the second event.
+    /// A client that resumes from a header with the newest revision would lose the later events.
     #[test]
     fn a_header_does_not_cover_events_that_are_still_to_come() {
-        assert_eq!(headers(10, 1, None), [13]);
-        assert_eq!(headers(1100, 1, None), [1001, 1103]);
-        assert_eq!(headers(40, 200_000, None), [33, 43]);
-        assert_eq!(headers(3, 1000, Some(1500)), [4, 6]);
+        assert_eq!(catch_up(&[&[("watched", 1); 1100]], None), [(1001, 1000), (1101, 100)]);
+        assert_eq!(catch_up(&[&[("watched", 200_000); 40]], None), [(33, 32), (41, 8)]);
+        assert_eq!(catch_up(&[&[("watched", 1000); 3]], Some(1500)), [(3, 2), (4, 1)]);
+    }
+
+    #[test]
+    fn other_keys_do_not_count_towards_the_size_of_a_response() {
+        let watched = &[("watched", 1)];
+        assert_eq!(catch_up(&[watched, &[("other", 1); 3500], watched], None), [(3503, 2)]);
+        assert_eq!(catch_up(&[watched, &[("other", 200_000); 80], watched], None), [(83, 2)]);
+        assert_eq!(catch_up(&[watched, &[("other", 1000); 30], watched], Some(1500)), [(33, 2)]);
+    }
+
+    #[test]
+    fn watchers_that_lag_by_different_amounts_each_get_one_response() {
+        let others = &[("other", 1); 3000];
+        let store = store_with(&[&[("a", 1)], others, &[("a", 1), ("b", 1)], others, &[("a", 1), ("b", 1)]]);
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        let (far, near) = (watch(&hub, "a", 2), watch(&hub, "b", 3000));
+
+        while worker.step(Duration::ZERO).busy {}
+        assert_eq!((take_events(&far), take_events(&near)), (vec![(6006, 3)], vec![(6006, 2)]));
+    }
+
+    #[test]
+    fn a_long_scan_does_not_hold_up_a_watcher_that_has_almost_caught_up() {
+        let store = store_with(&[&[("a", 1)], &[("other", 1); 9000], &[("a", 1), ("b", 1)]]);
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        let far = watch(&hub, "a", 2);
+        worker.step(Duration::ZERO);
+
+        let near = watch(&hub, "b", 9000);
+        for _ in 0..3 {
+            worker.step(Duration::ZERO);
+        }
+        assert_eq!(take_events(&near), [(9004, 1)]);
+
+        while worker.step(Duration::ZERO).busy {}
+        assert_eq!(take_events(&far), [(9004, 2)]);
+    }
+
+    #[test]
+    fn a_watcher_that_arrives_during_a_scan_gets_the_events_that_it_skipped() {
+        let store = store_with(&[&[("a", 1), ("b", 1)], &[("other", 1); 3000], &[("a", 1), ("b", 1)]]);
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        let first = watch(&hub, "a", 2);
+        worker.step(Duration::ZERO);
+        let second = watch(&hub, "b", 2);
+
+        while worker.step(Duration::ZERO).busy {}
+        assert_eq!((take_events(&first), take_events(&second)), (vec![(3005, 2)], vec![(3005, 2)]));
     }
 
     #[test]

@@ -24,8 +24,8 @@
 //! - A progress response at revision R is queued after all events up to R.
 //!
 //! An event is encoded once for all watchers, and responses with the same events share their bytes. An unsynced watcher
-//! starts catching up immediately. History is read in windows of at most 1000 revisions, each shared by all watchers
-//! that need it, and live events are delivered between windows.
+//! starts catching up immediately. History is read in windows of at most 1000 revisions of watched keys, each shared by
+//! all watchers that need it. Live events are delivered between the steps of such a read.
 //!
 //! Watch state does not survive a restart. Clients reconnect and request the next revision that they need.
 //!
@@ -41,6 +41,7 @@ mod key_set;
 mod matcher;
 mod memory;
 mod stream;
+mod window;
 mod worker;
 
 pub use batch::Batch;

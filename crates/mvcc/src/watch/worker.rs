@@ -5,7 +5,7 @@
 //! 1. Process the commands from streams.
 //! 2. Deliver a bounded number of live events, and wake the services.
 //! 3. Answer progress requests and send the progress notifications that are due.
-//! 4. Read one window of history for unsynced watchers ([`super::catch_up`]).
+//! 4. Read a bounded amount of history for unsynced watchers ([`super::catch_up`]).
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
