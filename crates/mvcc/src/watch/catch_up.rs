@@ -406,6 +406,13 @@ mod tests {
     }
 
     #[test]
+    fn an_event_is_not_held_back_until_a_very_long_history_has_been_read() {
+        let watched = &[("watched", 1)];
+        let responses = catch_up(&[watched, &vec![("other", 0); 102_000], watched], None);
+        assert!(matches!(responses[..], [(100_002..102_003, 1), (102_003, 1)]), "{responses:?}");
+    }
+
+    #[test]
     fn watchers_that_lag_by_different_amounts_each_get_one_response() {
         let others = &[("other", 1); 3000];
         let store = store_with(&[&[("a", 1)], others, &[("a", 1), ("b", 1)], others, &[("a", 1), ("b", 1)]]);

@@ -1,7 +1,8 @@
 //! A window is a range of revisions that is read once, and serves all unsynced watchers whose next revision lies in it.
 //!
-//! It leaves out the keys that no unsynced watcher needs, and only the rest counts towards its size. A client that
-//! takes one response at a time therefore catches up as fast as on etcd, however busy other keys are.
+//! It leaves out the keys that no unsynced watcher needs, and only the rest counts towards its size. Otherwise a client
+//! that takes one response at a time would need many rounds to pass the revisions of other keys. With hundreds of
+//! unsynced watchers, no key is left out.
 
 use std::sync::Arc;
 
@@ -17,6 +18,9 @@ use crate::event::{Event, RevisionEvents};
 pub(super) const WINDOW_REVISIONS: usize = 1000;
 /// The same limit for the size of the records.
 pub(super) const WINDOW_BYTES: usize = 4 << 20;
+/// A window spans about this many revisions at most. That bounds how long its events are held back, and the cost of
+/// reading it again for a watcher that could not take them.
+const MAX_SPAN_REVISIONS: i64 = 100_000;
 /// The number of revisions requested from the store per call.
 const PART_REVISIONS: usize = 32;
 
@@ -65,7 +69,7 @@ impl Scan {
         {
             if read_revisions >= WINDOW_REVISIONS || read_bytes >= WINDOW_BYTES {
                 // An empty window causes no response, so nothing is gained by extending it.
-                return Ok(self.revisions.is_empty());
+                return Ok(self.revisions.is_empty() || self.to - self.from >= MAX_SPAN_REVISIONS);
             }
 
             let most = PART_REVISIONS.min(WINDOW_REVISIONS - self.revisions.len());
