@@ -104,10 +104,7 @@ impl Server {
 
     fn spawn(plan: &ServerPlan, mut command: Command) -> anyhow::Result<Self> {
         for port in [plan.client_port, plan.peer_port].into_iter().chain(plan.http_port) {
-            // Check that the port is free. Otherwise the benchmark would measure whichever server already listens on
-            // it.
-            std::net::TcpListener::bind(("127.0.0.1", port))
-                .with_context(|| format!("port {port} is in use; choose other ports with --port"))?;
+            require_free_port(port)?;
         }
         let log = File::options().create(true).append(true).open(&plan.log_file)?;
         let scheme = if plan.certificate.is_some() { "https" } else { "http" };
@@ -133,6 +130,34 @@ impl Server {
         let child = spawn_on(&mut command, &plan.cores)?;
         let authority = format!("127.0.0.1:{}", plan.client_port);
         Ok(Self { child, started, authority, log_file: plan.log_file.clone() })
+    }
+
+    /// Starts the `grpc-proxy` of the member's binary on `port`, without waiting for it. It reaches the member at
+    /// `member_port`, and uses TLS in both directions.
+    pub(crate) fn start_proxy(
+        member: &ServerPlan,
+        files: &tls::Settings,
+        port: u16,
+        member_port: u16,
+    ) -> anyhow::Result<Self> {
+        require_free_port(port)?;
+        let log_file = member.log_file.with_extension("proxy.log");
+        let log = File::create(&log_file)?;
+        let authority = format!("127.0.0.1:{port}");
+
+        let mut command = Command::new(&member.program);
+        command
+            .args(["grpc-proxy", "start", "--listen-addr", &authority])
+            .args(["--endpoints", &format!("https://127.0.0.1:{member_port}")])
+            .args(["--cacert", &files.trusted_ca_file])
+            .args(["--cert", &files.cert_file, "--key", &files.key_file])
+            .args(["--cert-file", &files.cert_file, "--key-file", &files.key_file])
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+
+        let started = Instant::now();
+        Ok(Self { child: spawn_on(&mut command, &member.cores)?, started, authority, log_file })
     }
 
     /// Returns the process ID.
@@ -165,6 +190,12 @@ impl Server {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
+}
+
+/// A benchmark would otherwise measure whichever server already listens on the port.
+fn require_free_port(port: u16) -> anyhow::Result<()> {
+    let bound = std::net::TcpListener::bind(("127.0.0.1", port)).map(drop);
+    bound.with_context(|| format!("port {port} is in use; choose other ports with --port"))
 }
 
 impl Drop for Server {

@@ -12,11 +12,27 @@ const KEYS_PER_REVISION: usize = 100;
 pub(super) struct Client<'a> {
     authority: &'a str,
     channel: Channel,
+    token: Option<String>,
 }
 
 impl<'a> Client<'a> {
     pub async fn connect(authority: &'a str) -> anyhow::Result<Self> {
-        Ok(Self { authority, channel: Channel::connect(authority).await? })
+        Ok(Self { authority, channel: Channel::connect(authority).await?, token: None })
+    }
+
+    /// Makes all later calls as this user.
+    pub async fn log_in(&mut self, name: &str, password: &str) -> anyhow::Result<()> {
+        let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+        self.token = Some(self.call::<pb::AuthenticateResponse>("Auth/Authenticate", &request).await?.token);
+        Ok(())
+    }
+
+    fn method(&self, name: &str) -> anyhow::Result<Method> {
+        let method = Method::new(self.authority, &format!("/etcdserverpb.{name}"))?;
+        Ok(match &self.token {
+            Some(token) => method.with_header("token", token),
+            None => method,
+        })
     }
 
     /// Calls a method that is named like `KV/Range`.
@@ -25,8 +41,12 @@ impl<'a> Client<'a> {
         method: &str,
         request: &impl Message,
     ) -> anyhow::Result<R> {
-        let path = format!("/etcdserverpb.{method}");
-        self.channel.call(&Method::new(self.authority, &path)?, request).await.context(path)
+        self.channel.call(&self.method(method)?, request).await.with_context(|| method.to_owned())
+    }
+
+    /// Opens a bidirectional stream.
+    pub async fn open(&self, method: &str) -> anyhow::Result<Duplex> {
+        Ok(self.channel.open(&self.method(method)?).await?)
     }
 
     /// Returns the current revision, by a linearizable read.
@@ -61,8 +81,7 @@ impl<'a> Client<'a> {
 
     /// Creates a watch on a stream of its own, and waits until the server has confirmed it.
     pub async fn watch(&self, create: pb::WatchCreateRequest) -> anyhow::Result<Watch> {
-        let method = Method::new(self.authority, "/etcdserverpb.Watch/Watch")?;
-        let mut watch = Watch(self.channel.open(&method).await?);
+        let mut watch = Watch(self.open("Watch/Watch").await?);
         watch.send(RequestUnion::CreateRequest(create))?;
         watch.next().await?;
         Ok(watch)

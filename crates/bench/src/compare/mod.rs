@@ -14,9 +14,11 @@ mod everyday;
 mod failover;
 mod json;
 mod large;
+mod link;
 mod memory;
 mod production;
 mod resume;
+mod returning;
 mod scale;
 mod serial_threads;
 mod slow_disk;
@@ -32,6 +34,7 @@ use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use self::returning::Route;
 use crate::process::{Cores, Server, ServerPlan, require_real_disk, wait_serving, warm_memory};
 
 pub use scale::{ScaleRow, ScaleSettings};
@@ -137,6 +140,12 @@ pub enum Scenario {
     WholeStore,
     /// Puts and gets of 1 MB, a compaction of 200,000 deleted keys, and the creation of 20,000 watches.
     BulkRequests,
+    /// 2,000 clients with a password, a lease and a watch return to a restarted member. Needs --tls.
+    Returning,
+    /// The same through the server's grpc-proxy, with a round trip of 40 ms to the member.
+    ReturningProxied,
+    /// 4,000 puts of 256 bytes and 1,500 puts of 10 kB per second, on a limited volume whose fsyncs are not delayed.
+    VolumeLimit,
 }
 
 impl Scenario {
@@ -156,7 +165,12 @@ impl Scenario {
     pub fn has_volumes(self) -> bool {
         matches!(
             self,
-            Self::Production | Self::EverydayProduction | Self::Volume | Self::VolumeBytes | Self::Soak
+            Self::Production
+                | Self::EverydayProduction
+                | Self::Volume
+                | Self::VolumeBytes
+                | Self::VolumeLimit
+                | Self::Soak
         )
     }
 
@@ -174,6 +188,7 @@ impl Scenario {
             Self::MemoryBurst | Self::Json if plan.tls => {
                 Some("its JSON clients do not support --tls".to_owned())
             }
+            Self::Returning | Self::ReturningProxied if !plan.tls => Some("it needs --tls".to_owned()),
             Self::WholeStore if plan.tls => Some("it does not support --tls".to_owned()),
             Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
             _ if self.has_volumes() => production::obstacle(plan),
@@ -332,7 +347,8 @@ struct Bench<'a> {
 /// Creates a CA and one certificate for servers and clients, and enables TLS for all later connections of this process.
 fn certificate(dir: &Path) -> anyhow::Result<tls::Settings> {
     let ca = tls::ca::Ca::new("bench")?;
-    let leaf = tls::ca::Leaf::new("server", &["127.0.0.1", "localhost"]);
+    // `grpc-proxy` refuses a certificate with a common name.
+    let leaf = tls::ca::Leaf::new("", &["127.0.0.1", "localhost"]);
     let (cert_file, key_file) = ca.issue(&leaf)?.write(dir, "server")?;
     let files =
         tls::Settings { cert_file, key_file, trusted_ca_file: ca.write(dir, "ca")?, ..Default::default() };
@@ -370,6 +386,8 @@ impl Bench<'_> {
             None if scenario == Scenario::WatchResume => resume::round(self, which),
             None if scenario == Scenario::WholeStore => scale::whole_store::round(self, which),
             None if scenario == Scenario::BulkRequests => bulk_requests::round(self, which),
+            None if scenario == Scenario::Returning => returning::round(self, which, Route::Direct),
+            None if scenario == Scenario::ReturningProxied => returning::round(self, which, Route::Proxy),
             None => small::round(self, which, scenario),
         })?;
         for fill in filled.into_iter().flatten() {

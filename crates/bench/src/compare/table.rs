@@ -327,6 +327,29 @@ fn production_rows() -> Vec<Row> {
         with_goal("volume: put, 64 clients, p99", "volume.p99_us", "µs", Goal::None),
         with_goal("volume: written per put of 2 kB", "volume.bytes_per_put", "bytes", Goal::AtMost(1.1)),
         cost("volume: per put of 2 kB", "volume.writes_per_put", "writes"),
+        cost("volume's limit, puts of 256 bytes: p50", "small.p50_us", "µs"),
+        cost("volume's limit, puts of 256 bytes: p99", "small.p99_us", "µs"),
+        cost("volume's limit, puts of 256 bytes: written per put", "small.bytes", "bytes"),
+        with_goal("volume's limit, puts of 256 bytes: writes", "small.writes", "/s", Goal::None),
+        cost("volume's limit, puts of 10 kB: p50", "medium.p50_us", "µs"),
+        cost("volume's limit, puts of 10 kB: p99", "medium.p99_us", "µs"),
+        cost("volume's limit, puts of 10 kB: written per put", "medium.bytes", "bytes"),
+        with_goal("volume's limit, puts of 10 kB: writes", "medium.writes", "/s", Goal::None),
+    ]
+}
+
+fn returning_rows() -> Vec<Row> {
+    let with_goal =
+        |what, metric, unit, goal| row(what, metric, unit, [goal, Goal::None], [goal, Goal::None]);
+    vec![
+        with_goal("returning clients: all served after", "return.ms", "ms", Goal::AtMost(0.33)),
+        with_goal("returning clients: CPU", "return.cpu_ms", "ms", Goal::None),
+        with_goal("returning clients: errors", "return.errors", "", Goal::Absolute(0.0)),
+        with_goal("returning clients: control", "return.control_ms", "ms", Goal::None),
+        with_goal("returning through grpc-proxy: all served after", "proxied.ms", "ms", Goal::AtMost(1.0)),
+        with_goal("returning through grpc-proxy: CPU, with the proxy", "proxied.cpu_ms", "ms", Goal::None),
+        with_goal("returning through grpc-proxy: errors", "proxied.errors", "", Goal::Absolute(0.0)),
+        with_goal("returning through grpc-proxy: control", "proxied.control_ms", "ms", Goal::None),
     ]
 }
 
@@ -350,7 +373,8 @@ pub fn render(runs: &[Results]) -> String {
     let mut notes = String::new();
     for results in runs {
         for &placement in results.values.keys() {
-            let groups = [everyday_rows(), rows(results.sync_us), bulk_rows(), production_rows()];
+            let groups =
+                [everyday_rows(), rows(results.sync_us), bulk_rows(), production_rows(), returning_rows()];
             for row in groups.into_iter().flatten() {
                 let Some(values) = results.medians(placement, row.metric) else { continue };
                 let what = format!("{}{}", row_prefix(results), row.what);

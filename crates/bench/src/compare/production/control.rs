@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 
-use super::link::Link;
-use super::members::FSYNC_DELAY;
+use super::members::{FSYNC_DELAY, PEER_DISTANCE};
 use crate::compare::everyday::VALUE_BYTES;
+use crate::compare::link::Link;
 use crate::compare::median;
 use crate::sync_delay::SyncDelay;
 
@@ -31,7 +31,7 @@ pub(super) fn median_us(dir: &Path) -> anyhow::Result<f64> {
     file.sync_all()?;
     std::fs::remove_file(path)?;
 
-    let link = Link::to(echo_once()?)?;
+    let link = Link::to(echo_once()?, PEER_DISTANCE)?;
     let (local, remote) = (connect(echo_once()?)?, connect(link.port)?);
     let (writer, syncs) = SyncDelay::control(|| Ok(spawn(move || write_all(&file, &local, &remote))))?;
     syncs.slow_down(FSYNC_DELAY);

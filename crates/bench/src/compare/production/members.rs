@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use super::link::Link;
 use super::volume::{Volume, Written};
+use crate::compare::link::Link;
 use crate::compare::small::checked;
 use crate::compare::{Bench, cluster};
 use crate::load::report::{ClassReport, Report};
@@ -15,6 +15,8 @@ use crate::sync_delay::SyncDelay;
 use crate::wire::{local_runtime, scheme};
 
 pub(super) const FSYNC_DELAY: Duration = Duration::from_millis(1);
+/// Half of the round trip between two members.
+pub(super) const PEER_DISTANCE: Duration = Duration::from_micros(500);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running cluster, which is killed on drop.
@@ -49,9 +51,27 @@ impl<'a> Members<'a> {
         volumes: &'a [Volume],
         args: &[String],
     ) -> anyhow::Result<Self> {
+        Self::start_with(bench, which, volumes, args, |plan| {
+            let (server, syncs) = SyncDelay::control(|| Server::start(plan))?;
+            syncs.slow_down(FSYNC_DELAY);
+            Ok(server)
+        })
+    }
+
+    /// Like [`Members::start`], but `start_member` decides whether fsyncs are delayed.
+    pub fn start_with(
+        bench: &Bench<'_>,
+        which: usize,
+        volumes: &'a [Volume],
+        args: &[String],
+        start_member: impl Fn(&ServerPlan) -> anyhow::Result<Server>,
+    ) -> anyhow::Result<Self> {
         let mut plans = cluster::plans(bench, which, &bench.plan.dir);
         plans.truncate(volumes.len());
-        let links = plans.iter().map(|plan| Link::to(plan.peer_port)).collect::<Result<Vec<_>, _>>()?;
+        let links = plans
+            .iter()
+            .map(|plan| Link::to(plan.peer_port, PEER_DISTANCE))
+            .collect::<Result<Vec<_>, _>>()?;
         let entries: Vec<_> = plans
             .iter()
             .zip(&links)
@@ -70,9 +90,7 @@ impl<'a> Members<'a> {
                 std::fs::remove_dir_all(&plan.data_dir)?;
             }
 
-            let (server, syncs) = SyncDelay::control(|| Server::start(&plan))?;
-            syncs.slow_down(FSYNC_DELAY);
-            servers.push(server);
+            servers.push(start_member(&plan)?);
         }
 
         for server in &mut servers {

@@ -2,7 +2,7 @@
 
 mod control;
 mod kubernetes;
-mod link;
+mod limit;
 mod members;
 mod soak;
 mod volume;
@@ -32,11 +32,18 @@ pub(super) fn run(
     name: &str,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let count = if matches!(scenario, Scenario::Volume | Scenario::VolumeBytes) { 1 } else { 3 };
+    let count = if matches!(scenario, Scenario::Volume | Scenario::VolumeBytes | Scenario::VolumeLimit) {
+        1
+    } else {
+        3
+    };
     let mount = |member| Volume::mount(bench.plan.dir.join(format!("volume-{member}")));
     let volumes = (0..count).map(mount).collect::<anyhow::Result<Vec<_>>>()?;
     if scenario == Scenario::Soak {
         return soak::run(bench, &volumes, results);
+    }
+    if scenario == Scenario::VolumeLimit {
+        return bench.rounds(name, bench.plan.rounds, results, |which| limit::round(bench, which, &volumes));
     }
 
     let puts = LoadPlan { duration: bench.plan.window, connections: 16, clients: 64, ..Default::default() };

@@ -33,7 +33,7 @@ pub struct ScaleSettings {
     /// otherwise 7.
     #[arg(long)]
     store_gb: Option<f64>,
-    /// Multiplies the rate of updates.
+    /// Multiplies the rate of updates, or the number of returning clients.
     #[arg(long, default_value_t = 1.0)]
     pub(super) load: f64,
     /// Number of compactions. The default is 8 for large-objects, 6 for many-objects, and 24 for soak.

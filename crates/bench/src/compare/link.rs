@@ -6,9 +6,8 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-const ONE_WAY: Duration = Duration::from_micros(500);
 const READ_BYTES: usize = 64 << 10;
-const READS_IN_FLIGHT: usize = 64;
+const READS_IN_FLIGHT: usize = 1024;
 
 /// A port that leads to another one. It is closed on drop.
 pub(super) struct Link {
@@ -17,15 +16,15 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn to(target: u16) -> io::Result<Self> {
+    pub fn to(target: u16, one_way: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let accepting = listener.try_clone()?;
         spawn(move || {
             while let Ok((near, _)) = accepting.accept() {
                 // A failure closes the connection, and the member connects again.
                 let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, target)).and_then(|far| {
-                    forward(near.try_clone()?, far.try_clone()?)?;
-                    forward(far, near)
+                    forward(near.try_clone()?, far.try_clone()?, one_way)?;
+                    forward(far, near, one_way)
                 });
             }
         });
@@ -40,14 +39,14 @@ impl Drop for Link {
 }
 
 /// Reads and writes on separate threads, so that the delay of one message does not add to that of the next.
-fn forward(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
+fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, in_flight) = sync_channel(READS_IN_FLIGHT);
 
     spawn(move || {
         let mut buffer = vec![0; READ_BYTES];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
-            if sender.send((Instant::now() + ONE_WAY, buffer[..count].to_vec())).is_err() {
+            if sender.send((Instant::now() + delay, buffer[..count].to_vec())).is_err() {
                 break;
             }
         }
@@ -71,7 +70,7 @@ mod tests {
     #[test]
     fn data_and_its_end_arrive_in_both_directions() -> io::Result<()> {
         let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let link = Link::to(server.local_addr()?.port())?;
+        let link = Link::to(server.local_addr()?.port(), Duration::from_micros(500))?;
         let near = TcpStream::connect((Ipv4Addr::LOCALHOST, link.port))?;
         let (far, _) = server.accept()?;
 

@@ -1,0 +1,83 @@
+//! Clients with TLS, a password, a lease and a watch that all return to a restarted member at once.
+
+mod clients;
+mod control;
+
+use std::time::Duration;
+
+use anyhow::Context;
+
+use self::clients::Clients;
+use super::cost::Cost;
+use super::link::Link;
+use super::{Bench, Figures, Metric, STOP_TIMEOUT};
+use crate::process::{Server, wait_serving};
+use crate::wire::local_runtime;
+
+const CLIENTS: f64 = 2000.0;
+/// Half of the round trip between the proxy and the member.
+const PROXY_DISTANCE: Duration = Duration::from_millis(20);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How the clients reach the member.
+#[derive(Clone, Copy)]
+pub(super) enum Route {
+    Direct,
+    /// Through the server's own `grpc-proxy`, which has just started too.
+    Proxy,
+}
+
+impl Route {
+    fn metrics(self) -> [Metric; 4] {
+        match self {
+            Self::Direct => ["return.ms", "return.cpu_ms", "return.errors", "return.control_ms"],
+            Self::Proxy => ["proxied.ms", "proxied.cpu_ms", "proxied.errors", "proxied.control_ms"],
+        }
+    }
+}
+
+/// Measures the time from the restarted member's first read until it has served the last client.
+pub(super) fn round(bench: &Bench<'_>, which: usize, route: Route) -> anyhow::Result<Figures> {
+    let count = (CLIENTS * bench.plan.scale.load).ceil() as usize;
+    let files = bench.tls.as_ref().context("the scenario needs --tls")?;
+    let dir = bench.fresh_dir(which, "data")?;
+    let plan = bench.server_plan(which, &dir);
+    allow_all_descriptors()?;
+
+    let (member, _) = bench.start(which, &dir)?;
+    let clients = local_runtime()?.block_on(Clients::register(&member.authority, count))?;
+    member.stop(STOP_TIMEOUT)?;
+
+    let mut servers = vec![bench.start(which, &dir)?.0];
+    let link = Link::to(plan.client_port, PROXY_DISTANCE)?;
+    if let Route::Proxy = route {
+        // The client port of a second member is free.
+        let port = plan.client_port + 2;
+        let mut proxy = Server::start_proxy(&plan, files, port, link.port)?;
+        wait_serving(&proxy.authority.clone(), proxy.started, START_TIMEOUT, || proxy.check_alive())?;
+        servers.push(proxy);
+    }
+
+    let authority = &servers[servers.len() - 1].authority;
+    let (mut errors, runtime) = (0, local_runtime()?);
+    let cost = runtime.block_on(Cost::of(&servers, async {
+        errors = clients.resume_all(authority).await?;
+        Ok(())
+    }))?;
+
+    drop((runtime, servers));
+    std::fs::remove_dir_all(&dir)?;
+    let control = control::time(files, &plan.cores, count)?;
+
+    let values = [cost.wall_ms, cost.cpu_ms, errors as f64, control.as_secs_f64() * 1e3];
+    Ok(route.metrics().into_iter().zip(values).collect())
+}
+
+/// The usual soft limit of 1,024 descriptors is too low for one connection per client.
+fn allow_all_descriptors() -> anyhow::Result<()> {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .context("cannot raise the limit of open files")
+}
