@@ -10,6 +10,7 @@ use std::io::{self, BufReader, Read, Write};
 use aws_lc_rs::digest::{self, SHA256};
 
 use crate::age::AgeError;
+use crate::background_writer::BackgroundWriter;
 
 const DIGEST_LEN: usize = 32;
 /// Bytes read from the database at once.
@@ -92,9 +93,10 @@ impl<W: Write> Unpack<W> {
     /// Creates an unpacker that writes to `database`.
     ///
     /// # Errors
-    /// The decompressor cannot be allocated.
+    /// The decompressor or the thread that computes the checksum cannot be created.
     pub fn new(database: W) -> io::Result<Self> {
-        let verified = Verified { database, hasher: digest::Context::new(&SHA256), held: Vec::new() };
+        let hasher = BackgroundWriter::start("restore-hash", Hasher(digest::Context::new(&SHA256)))?;
+        let verified = Verified { database, hasher, held: Vec::new() };
         Ok(Self(zstd::stream::write::Decoder::new(verified)?))
     }
 
@@ -118,7 +120,7 @@ impl<W: Write> Unpack<W> {
     pub fn finish(mut self) -> Result<W, UnpackError> {
         self.0.flush()?;
         let Verified { database, hasher, held, .. } = self.0.into_inner();
-        match held == hasher.finish().as_ref() {
+        match held == hasher.finish()?.0.finish().as_ref() {
             true => Ok(database),
             false => Err(UnpackError::Damaged),
         }
@@ -128,13 +130,13 @@ impl<W: Write> Unpack<W> {
 /// A writer that hashes and forwards its input, except for the trailing checksum, which it holds back.
 struct Verified<W> {
     database: W,
-    hasher: digest::Context,
+    hasher: BackgroundWriter<Hasher>,
     held: Vec<u8>,
 }
 
 impl<W: Write> Verified<W> {
     fn pass(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.hasher.update(bytes);
+        self.hasher.write_all(bytes)?;
         self.database.write_all(bytes)
     }
 }
@@ -153,6 +155,19 @@ impl<W: Write> Write for Verified<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.database.flush()
+    }
+}
+
+struct Hasher(digest::Context);
+
+impl Write for Hasher {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -23,11 +23,13 @@
 
 pub mod age;
 pub mod attach;
+mod background_writer;
 pub mod catalog;
 pub mod chunk;
 pub mod claim;
 mod focus;
 pub mod full;
+mod full_download;
 pub mod gap;
 pub mod joining;
 pub mod layout;
@@ -39,6 +41,7 @@ mod moment;
 #[doc(hidden)]
 pub mod observer;
 mod plan;
+mod prefetch;
 pub mod records;
 #[doc(hidden)]
 pub mod redact;

@@ -6,29 +6,22 @@
 //! A restore fails if its replay does not reach the revision that the live member had.
 
 use std::collections::VecDeque;
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use env::{Disk, OpenMode};
-use futures_util::StreamExt as _;
-use tokio::task::JoinHandle;
 
-use crate::age::{AgeError, Identity, Opener};
-use crate::catalog::Stored;
-use crate::chunk::{ChunkError, Chunks};
-use crate::full::{Unpack, UnpackError};
+use crate::age::{AgeError, Identity};
+use crate::chunk::ChunkError;
+use crate::full::UnpackError;
+use crate::full_download::download_full;
 use crate::layout::{FullName, LogName, Name};
 use crate::observer::{Observer, OnEvent, Replayed, UncertainPeriod};
+use crate::prefetch::{Content, Prefetcher};
 use crate::revision_check::{Mismatch, RevisionCheck};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, Moment, Plan, PlanError, Progress, Replay, ReplayError, Target};
-
-/// The number of log objects to prefetch.
-const PREFETCH_OBJECTS: usize = 4;
-/// Bytes written to the database at once.
-const WRITE_LEN: usize = 1 << 20;
 
 /// A progress notification from a restore.
 #[derive(Debug)]
@@ -226,63 +219,6 @@ fn has_root_user(disk: Arc<dyn Disk>, file: &Path) -> Result<bool, ReplayError> 
     Ok(backend::offline::auth_checksum(&backend.view())? != 0)
 }
 
-/// Downloads and unpacks a full backup to `file`. The inner error means that the backup itself is unusable.
-pub(crate) async fn download_full(
-    store: &Store,
-    full: &Stored<FullName>,
-    disk: &dyn Disk,
-    file: &Path,
-    notify: &mut dyn FnMut(Event<'_>),
-) -> Result<Result<(), Damage>, RestoreError> {
-    let failed = |source| RestoreError::Io { path: file.display().to_string(), source };
-    let target = disk.open(file, OpenMode::Truncate(0o600)).map_err(failed)?;
-    let writer = BufWriter::with_capacity(
-        WRITE_LEN,
-        Writer { paced: env::pacing::PacedWriter::new(target.clone()), failure: None },
-    );
-    let mut unpack = Unpack::new(writer).map_err(failed)?;
-    let mut opener = full.name.encrypted.then(|| Opener::new(store.identities()));
-    let mut pieces = match store.stream(&Name::Full(full.name)).await {
-        Ok(pieces) => pieces,
-        Err(error) if error.is_missing() => return Ok(Err(error.into())),
-        Err(error) => return Err(error.into()),
-    };
-    let mut copied = 0;
-    loop {
-        let (piece, is_last) = match pieces.next().await {
-            Some(piece) => (piece?, false),
-            None => (Bytes::new(), true),
-        };
-        copied += piece.len() as u64;
-        let opened = match (&mut opener, is_last) {
-            (None, _) => Ok(piece),
-            (Some(opener), false) => opener.push(&piece).map(Bytes::from),
-            (Some(_), true) => opener.take().map_or(Ok(Vec::new()), Opener::finish).map(Bytes::from),
-        };
-        let pushed = match opened {
-            Ok(opened) => unpack.push(&opened),
-            Err(error) => return Ok(Err(UnpackError::from(error).into())),
-        };
-        if let Err(error) = pushed {
-            // Distinguish a failed write to the database file, such as on a full disk, from a damaged backup.
-            return match unpack.get_ref().get_ref().failure {
-                Some(kind) => Err(failed(kind.into())),
-                None => Ok(Err(UnpackError::Io(error).into())),
-            };
-        }
-        if is_last {
-            break;
-        }
-        notify(Event::Copied { bytes: copied, of: full.bytes });
-    }
-    match unpack.finish() {
-        Ok(mut writer) => writer.flush().map_err(failed)?,
-        Err(error) => return Ok(Err(error.into())),
-    }
-    target.sync_all().map_err(failed)?;
-    Ok(Ok(()))
-}
-
 /// Replays the entries after the plan's full backup onto the database at `file`.
 pub(crate) async fn replay_logs(
     store: &Store,
@@ -295,6 +231,8 @@ pub(crate) async fn replay_logs(
     let FullName { line, index, revision, time, .. } = plan.full.name;
     let restored = Restored { line, index, revision, time, is_short: false };
     let (target, identities) = (plan.target, store.identities());
+    let failed = |source| RestoreError::Io { path: file.display().to_string(), source };
+    let written = disk.open(file, OpenMode::ReadWrite).map_err(failed)?;
     let mut work = LogReplay {
         disk,
         file,
@@ -344,6 +282,8 @@ pub(crate) async fn replay_logs(
         };
         match outcome {
             Ok(made) => {
+                // The disk works while the next object is applied, which leaves little for the final fsync.
+                written.start_write_out().map_err(failed)?;
                 observer.notify(Event::Applied { bytes: log.bytes });
                 progress = made;
             }
@@ -394,12 +334,12 @@ impl LogReplay<'_> {
     /// damaged; the entries before the damage are applied.
     fn apply(
         &mut self,
-        object: Bytes,
+        object: Content,
         name: LogName,
         observer: &mut dyn Observer,
     ) -> Result<Result<Progress, Damage>, RestoreError> {
         let mut damage = None;
-        for chunk in Chunks::new(object) {
+        for chunk in object {
             let chunk = match chunk {
                 Ok(chunk) if chunk.header.last.index <= self.restored.index => continue,
                 // Stop at this intact chunk: it cannot be applied, because entries before it were lost in a damaged
@@ -464,71 +404,5 @@ impl LogReplay<'_> {
             found if found < name.last => Err(damage.map_or(Damage::Misnamed { found }, Damage::from)),
             _ => Ok(Progress::More),
         })
-    }
-}
-
-/// Writes a file sequentially, and records the kind of a write error.
-struct Writer {
-    paced: env::pacing::PacedWriter,
-    failure: Option<io::ErrorKind>,
-}
-
-impl Write for Writer {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.paced.append(bytes).inspect_err(|error| self.failure = Some(error.kind()))?;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Prefetches log objects, so that downloading overlaps with applying entries.
-struct Prefetcher<'a> {
-    store: &'a Store,
-    planned: VecDeque<LogName>,
-    fetched: VecDeque<(LogName, JoinHandle<Result<Bytes, StoreError>>)>,
-}
-
-impl<'a> Prefetcher<'a> {
-    fn new(store: &'a Store, plan: &Plan) -> Self {
-        let planned = plan.logs.iter().map(|log| log.name).collect();
-        let mut prefetcher = Self { store, planned, fetched: VecDeque::new() };
-        prefetcher.fetch();
-        prefetcher
-    }
-
-    fn fetch(&mut self) {
-        while self.fetched.len() < PREFETCH_OBJECTS
-            && let Some(name) = self.planned.pop_front()
-        {
-            let store = self.store.clone();
-            let task = tokio::spawn(async move { store.get(&Name::Log(name)).await });
-            self.fetched.push_back((name, task));
-        }
-    }
-
-    /// Returns an object. It may not be in the plan, because other objects replace those that are damaged or missing.
-    async fn get(&mut self, name: LogName) -> Result<Bytes, StoreError> {
-        // Objects that end before this one are no longer needed.
-        while let Some((_, task)) = self.fetched.pop_front_if(|(fetched, _)| fetched.last < name.last) {
-            task.abort();
-        }
-        while self.planned.pop_front_if(|planned| planned.last < name.last).is_some() {}
-        let fetched = self.fetched.pop_front_if(|(fetched, _)| *fetched == name);
-        self.fetch();
-        if let Some((_, task)) = fetched
-            && let Ok(object) = task.await
-        {
-            return object;
-        }
-        self.store.get(&Name::Log(name)).await
-    }
-}
-
-impl Drop for Prefetcher<'_> {
-    fn drop(&mut self) {
-        self.fetched.iter().for_each(|(_, task)| task.abort());
     }
 }

@@ -11,10 +11,11 @@ use env::Disk;
 use mvcc::Store as KeyValues;
 
 use crate::catalog::Stored;
+use crate::full_download::download_full;
 use crate::layout::{FullName, Name};
 use crate::observer::{OnEvent, Replayed};
 use crate::replay::ReplayError;
-use crate::restore::{Damage, Event, RestoreError, Restored, download_full, replay_logs};
+use crate::restore::{Damage, Event, RestoreError, Restored, replay_logs};
 use crate::store::Store;
 use crate::{Catalog, Plan, Target};
 

@@ -106,6 +106,11 @@ pub trait File: Send + Sync {
     /// # Errors
     /// Returns the same I/O errors as an fsync. Do not ignore them, because a later fsync might not report them again.
     fn write_out(&self) -> io::Result<()>;
+    /// Like [`File::write_out`], but may wait only for the writeback that an earlier call has started.
+    #[doc(hidden)]
+    fn start_write_out(&self) -> io::Result<()> {
+        self.write_out()
+    }
     /// Makes the contents and length durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
     /// Makes the contents, length and other metadata durable (`fsync`).

@@ -127,6 +127,10 @@ impl File for RealFile {
         platform::write_out(&self.file)
     }
 
+    fn start_write_out(&self) -> io::Result<()> {
+        platform::start_write_out(&self.file)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }

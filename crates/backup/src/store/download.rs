@@ -2,10 +2,13 @@
 //!
 //! `object_store` resumes only a few times, and only shortly after a download began. That is not enough for a full backup.
 
+use std::fs::File;
+use std::io::{self, Read as _};
+
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use object_store::{GetOptions, GetRange, GetResult, ObjectMeta, ObjectStoreExt as _};
+use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta, ObjectStoreExt as _};
 
 use super::requests::RequestKind;
 use super::{Store, StoreError};
@@ -13,6 +16,10 @@ use crate::layout::Name;
 
 /// The maximum number of consecutive attempts to resume a download that deliver no data.
 const MAX_FUTILE_RESUMES: usize = 2;
+/// The size of the pieces in which a local file is read. `object_store` would switch threads for every 8 KiB.
+const FILE_PIECE_BYTES: u64 = 1 << 20;
+/// The most memory that is reserved for an object before its data arrives.
+const MAX_RESERVED_BYTES: u64 = 64 << 20;
 
 impl Store {
     /// Reads a whole object into memory.
@@ -21,10 +28,8 @@ impl Store {
     /// A request to the object storage failed, or the object does not exist.
     pub async fn get(&self, name: &Name) -> Result<Bytes, StoreError> {
         let found = self.begin_download(name).await?;
-        if self.pages.is_none() {
-            return found.bytes().await.map_err(self.failed("read", name));
-        }
-        let (mut download, mut content) = (Download::new(self, name, found), BytesMut::new());
+        let mut content = BytesMut::with_capacity(found.meta.size.min(MAX_RESERVED_BYTES) as usize);
+        let mut download = Download::new(self, name, found);
         while let Some(piece) = download.next().await? {
             content.extend_from_slice(&piece);
         }
@@ -63,7 +68,11 @@ struct Download {
 impl Download {
     fn new(store: &Store, name: &Name, found: GetResult) -> Self {
         let object = found.meta.clone();
-        Self { store: store.clone(), name: name.clone(), object, body: found.into_stream(), received: 0 }
+        let body = match found.payload {
+            GetResultPayload::File(file, _) => read_file(file, object.size),
+            GetResultPayload::Stream(body) => body,
+        };
+        Self { store: store.clone(), name: name.clone(), object, body, received: 0 }
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, StoreError> {
@@ -95,4 +104,29 @@ impl Download {
             self.body = rest.into_stream();
         }
     }
+}
+
+/// Reads `len` bytes from a file that has just been opened.
+fn read_file(file: File, len: u64) -> BoxStream<'static, object_store::Result<Bytes>> {
+    let next_piece = async |(file, remaining): (File, u64)| {
+        if remaining == 0 {
+            return Ok(None);
+        }
+
+        let count = remaining.min(FILE_PIECE_BYTES);
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut piece = Vec::with_capacity(count as usize);
+            match (&file).take(count).read_to_end(&mut piece)? as u64 == count {
+                true => Ok(Some((Bytes::from(piece), (file, remaining - count)))),
+                false => {
+                    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file shrank while it was read"))
+                }
+            }
+        });
+        reading.await?
+    };
+
+    let failed =
+        |error: io::Error| object_store::Error::Generic { store: "LocalFileSystem", source: error.into() };
+    stream::try_unfold((file, len), next_piece).map_err(failed).boxed()
 }

@@ -180,6 +180,26 @@ async fn restore_to(store: &Store, target: Target) -> Result<(State, Restored, V
     Ok((state_of(disk), restored, damaged))
 }
 
+/// A full disk during the last write of a full backup was reported as damage, and the restore tried an older backup.
+#[tokio::test]
+async fn a_failed_write_ends_a_restore_and_is_not_taken_for_damage() {
+    let (_, store) = shipped().await;
+    let restore_on = async |disk: &SimDisk| {
+        let mut catalog = store.catalog().await.unwrap();
+        let plan = catalog.plan(Target::Newest, None).unwrap();
+        let mut notify = |event: Event<'_>| assert!(!matches!(event, Event::Damaged { .. }), "{event:?}");
+        restore(&store, &mut catalog, plan, Arc::new(disk.clone()), Path::new(FILE), &mut notify).await
+    };
+    let sound = SimDisk::new();
+    restore_on(&sound).await.unwrap();
+
+    for operation in 1..=sound.operations() {
+        let disk = SimDisk::new();
+        disk.fail_after(operation, env::sim::Fault::OneError);
+        assert!(restore_on(&disk).await.is_err(), "operation {operation}");
+    }
+}
+
 async fn flip(store: &Store, name: Name) {
     let mut object = store.get(&name).await.unwrap().to_vec();
     let middle = object.len() / 2;

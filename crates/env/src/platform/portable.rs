@@ -52,6 +52,11 @@ pub(crate) fn write_out(_: &File) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing, like [`write_out`].
+pub(crate) fn start_write_out(_: &File) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns `None`, so that the caller uses `flock`, as etcd does on macOS.
 pub(crate) fn ofd_lock(_: &File) -> Option<io::Result<bool>> {
     None

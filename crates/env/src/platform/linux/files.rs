@@ -37,6 +37,15 @@ pub(crate) fn allocate(file: &File, len: u64) -> io::Result<()> {
 
 /// Writes the file's dirty pages to the device, without flushing the device's cache.
 pub(crate) fn write_out(file: &File) -> io::Result<()> {
+    sync_file_range(file, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
+}
+
+/// Waits for the pages that are being written, and then starts to write the dirty ones.
+pub(crate) fn start_write_out(file: &File) -> io::Result<()> {
+    sync_file_range(file, libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE)
+}
+
+fn sync_file_range(file: &File, flags: libc::c_uint) -> io::Result<()> {
     let descriptor = file.as_raw_fd();
     let call = |flags| {
         // A length of 0 means the whole file.
@@ -49,8 +58,7 @@ pub(crate) fn write_out(file: &File) -> io::Result<()> {
     // On failure, repeat the call without flags, which does no I/O. If that call fails too, `sync_file_range` is
     // unavailable and the error is ignored. Otherwise the first error came from the disk and is returned, whatever
     // its errno.
-    call(libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
-        .or_else(|error| if call(0).is_err() { Ok(()) } else { Err(error) })
+    call(flags).or_else(|error| if call(0).is_err() { Ok(()) } else { Err(error) })
 }
 
 /// Takes an open file description (OFD) lock on the whole file, and returns whether it was free. Returns `None` if

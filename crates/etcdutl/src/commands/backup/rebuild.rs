@@ -2,13 +2,14 @@
 //! [`super::rebuild_report`] renders the outcome and the rejections.
 
 use std::collections::HashSet;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use backend::BucketId;
 use backup::Target;
-use backup::observer::{OnEvent, Replayed, UncertainPeriod};
+use backup::observer::{AppliedRevision, Observer, Replayed, UncertainPeriod};
 use backup::restore::{Event, Restored, restore_observed};
 use cli::progress::Progress;
 use env::Disk;
@@ -68,7 +69,7 @@ pub(super) enum Rejection {
 
 /// Writes the database to `db`.
 pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outcome, Refusal> {
-    let replayed = replay(choice, disk, db)?;
+    let (replayed, live_keys) = replay(choice, disk, db)?;
     if let Verdict::Rejected(rejection) = judge(&replayed, choice.plan.target, choice.refuses_gaps) {
         return Err(rebuild_report::refusal(rejection, &replayed.restored));
     }
@@ -78,37 +79,56 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
 
     Ok(Outcome {
         restored: replayed.restored,
-        keys: Keys::Counted(count_keys(disk, db)?),
+        keys: Keys::Counted(live_keys.map_or_else(|| count_keys(disk, db), Ok)?),
         gaps,
         is_unverified: replayed.is_unverified,
         is_imported: choice.is_imported,
     })
 }
 
-fn replay(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Replayed, Refusal> {
+/// Also returns the number of keys, if the replay has created a revision.
+fn replay(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<(Replayed, Option<usize>), Refusal> {
     let Choice { archive, plan, .. } = choice;
     let total_bytes = plan.full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
-    let mut progress = Progress::start("restoring", total_bytes);
+    let mut reporter =
+        Reporter { progress: Progress::start("restoring", total_bytes), copied_bytes: 0, live_keys: None };
 
-    let mut copied_bytes = 0;
-    let mut notify = |event: Event<'_>| match event {
-        // `bytes` is the total so far for one full backup. It restarts at 0 if that backup is damaged and the restore
-        // falls back to an older one.
-        Event::Copied { bytes, .. } => {
-            progress.advance(bytes.saturating_sub(copied_bytes));
-            copied_bytes = bytes;
-        }
-        Event::Applied { bytes } => progress.advance(bytes),
-        Event::Unverified { index } => rebuild_report::warn_unverified(index),
-        Event::Damaged { object, error } => rebuild_report::warn_damaged(object, error),
-    };
-
-    block_on(async {
+    let replayed = block_on(async {
         let mut catalog = archive.catalog.clone();
-        let mut observer = OnEvent(&mut notify);
-        Ok(restore_observed(&archive.store, &mut catalog, plan.clone(), disk.clone(), db, &mut observer)
+        Ok(restore_observed(&archive.store, &mut catalog, plan.clone(), disk.clone(), db, &mut reporter)
             .await?)
-    })
+    })?;
+    Ok((replayed, reporter.live_keys))
+}
+
+/// Shows a restore's progress and warnings, and takes the number of keys from its index.
+struct Reporter {
+    progress: Progress,
+    copied_bytes: u64,
+    live_keys: Option<usize>,
+}
+
+impl Observer for Reporter {
+    fn notify(&mut self, event: Event<'_>) {
+        match event {
+            // `bytes` is the total so far for one full backup. It restarts at 0 if that backup is damaged and the restore
+            // falls back to an older one.
+            Event::Copied { bytes, .. } => {
+                self.progress.advance(bytes.saturating_sub(self.copied_bytes));
+                self.copied_bytes = bytes;
+            }
+            Event::Applied { bytes } => self.progress.advance(bytes),
+            Event::Unverified { index } => rebuild_report::warn_unverified(index),
+            Event::Damaged { object, error } => rebuild_report::warn_damaged(object, error),
+        }
+    }
+
+    fn applied(&mut self, AppliedRevision { store, events, .. }: &AppliedRevision<'_>) -> io::Result<()> {
+        // A restore with --bump-revision writes a record with an empty key to raise the revision.
+        let has_empty_key = store.meta(b"", events.main).is_some();
+        self.live_keys = Some(store.live_keys() - usize::from(has_empty_key));
+        Ok(())
+    }
 }
 
 /// Without a target, the newest reachable state is accepted, unless gaps are refused.

@@ -117,6 +117,27 @@ fn an_emptied_cluster_does_not_hide_its_backup() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A raised revision is stored as a record with an empty key.
+#[test]
+fn the_number_of_keys_is_right_after_a_restore_that_raised_the_revision() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["a", "b"])?;
+    member.stop()?;
+
+    place.restore(&member, "m1", &format!("m1=http://{}", member.peer_authority()), &["--kubernetes"])?;
+    member.run()?;
+    run(&member, &["backup", "now"])?;
+    let from_full_backup = dry_run(&place, &[])?;
+    ensure!(from_full_backup["line"] == 2 && from_full_backup["keys"] == 2, "{from_full_backup}");
+
+    run(&member, &["del", "a"])?;
+    put(&place, &member, 2, &["c", "d"])?;
+    let replayed = dry_run(&place, &[])?;
+    ensure!(replayed["keys"] == 3, "{replayed}");
+    Ok(())
+}
+
 /// Returns the objects whose names contain `part`, in a folder of the archive and its subfolders.
 fn objects(folder: PathBuf, part: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
