@@ -16,7 +16,7 @@ use types::KeyRange;
 use super::HistoryError;
 use super::batch::{self, EventPosition};
 use super::key_set::KeySet;
-use super::window::{Scan, WINDOW_BYTES, Window, event};
+use super::window::{FIRST_SPAN_REVISIONS, Scan, WINDOW_BYTES, WINDOW_REVISIONS, Window, event};
 use super::worker::{HubWorker, RETRY_INTERVAL, State};
 use crate::event::RevisionEvents;
 
@@ -217,8 +217,7 @@ impl HubWorker {
 
     /// Takes one step towards a window for the watchers that wait at `wanted`. Returns a window once one is complete.
     fn read_window(&mut self, wanted: i64) -> Result<Option<Window>, HistoryError> {
-        let mut scan =
-            self.catch_up.take_scan(wanted).unwrap_or_else(|| Scan::new(self.needed_keys(), wanted));
+        let mut scan = self.catch_up.take_scan(wanted).unwrap_or_else(|| self.begin_scan(wanted));
 
         // A watcher that is further ahead does not wait for this scan, which ends early instead.
         if scan.is_behind(wanted) || scan.step(&*self.shared.history, self.revision, self.response_bytes())? {
@@ -229,12 +228,18 @@ impl HubWorker {
         Ok(None)
     }
 
-    fn needed_keys(&self) -> KeySet {
+    fn begin_scan(&self, from: i64) -> Scan {
         // With more watchers, sorting their ranges would cost more than it saves.
-        match self.catch_up.len() <= WATCHERS_PER_STEP {
+        let keys = match self.catch_up.len() <= WATCHERS_PER_STEP {
             true => KeySet::union(self.ranges_of(self.catch_up.waiting.iter())),
             false => KeySet::all(),
-        }
+        };
+
+        let nearby = self.catch_up.waiting.range((from, 0)..(from + WINDOW_REVISIONS as i64, 0));
+        let mut watchers =
+            nearby.take(WATCHERS_PER_STEP).filter_map(|(_, at)| self.watchers[*at as usize].as_ref());
+        let span = if watchers.any(|watcher| watcher.is_new) { FIRST_SPAN_REVISIONS } else { 0 };
+        Scan::new(keys, from, from + span)
     }
 
     /// Serves the watchers that wait for a revision in `window`. A watcher whose previous values cannot be read keeps
@@ -307,7 +312,6 @@ impl HubWorker {
 mod tests {
     use super::*;
     use crate::Store;
-    use crate::watch::window::WINDOW_REVISIONS;
     use crate::watch::{History, Hub, Options, Outgoing, Stream, WatchRequest};
 
     /// Returns the number of events in each response to a watcher that reads 50 revisions of 1 KB from history.
@@ -398,11 +402,19 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_do_not_count_towards_the_size_of_a_response() {
+    fn other_keys_do_not_count_towards_the_size_of_the_first_response() {
         let watched = &[("watched", 1)];
         assert_eq!(catch_up(&[watched, &[("other", 1); 3500], watched], None), [(3503, 2)]);
         assert_eq!(catch_up(&[watched, &[("other", 200_000); 80], watched], None), [(83, 2)]);
         assert_eq!(catch_up(&[watched, &[("other", 1000); 30], watched], Some(1500)), [(33, 2)]);
+    }
+
+    /// A long window would be read again each time that a slow client's queue is full.
+    #[test]
+    fn later_responses_come_from_short_windows() {
+        let sparse = [&[("other", 1); 1500][..], &[("watched", 1)]].concat();
+        let responses = catch_up(&[&[("watched", 1); 1000], &sparse, &sparse, &sparse], None);
+        assert_eq!(responses.iter().map(|(_, events)| *events).collect::<Vec<_>>(), [1000, 1, 1, 1]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! A window is a range of revisions that is read once, and serves all unsynced watchers whose next revision lies in it.
 //!
-//! It leaves out the keys that no unsynced watcher needs, and only the rest counts towards its size. Otherwise a client
-//! that takes one response at a time would need many rounds to pass the revisions of other keys. With hundreds of
-//! unsynced watchers, no key is left out.
+//! It leaves out the keys that no unsynced watcher needs, unless there are hundreds of such watchers. For a watcher's
+//! first response, only the rest counts towards the window's size. Otherwise a client that takes one response and then
+//! watches again would need many rounds to pass the revisions of other keys. Later windows are short, because a full
+//! queue makes the worker read them again.
 
 use std::sync::Arc;
 
@@ -18,9 +19,8 @@ use crate::event::{Event, RevisionEvents};
 pub(super) const WINDOW_REVISIONS: usize = 1000;
 /// The same limit for the size of the records.
 pub(super) const WINDOW_BYTES: usize = 4 << 20;
-/// A window spans about this many revisions at most. That bounds how long its events are held back, and the cost of
-/// reading it again for a watcher that could not take them.
-const MAX_SPAN_REVISIONS: i64 = 100_000;
+/// The window for a first response spans about this many revisions at most. That bounds how long its events are held back.
+pub(super) const FIRST_SPAN_REVISIONS: i64 = 100_000;
 /// The number of revisions requested from the store per call.
 const PART_REVISIONS: usize = 32;
 
@@ -32,11 +32,13 @@ pub(super) struct Scan {
     revisions: Vec<Arc<RevisionEvents>>,
     /// The size of the records in `revisions`.
     bytes: usize,
+    /// The scan ends with the step that reaches this revision.
+    goal: i64,
 }
 
 impl Scan {
-    pub(super) fn new(keys: KeySet, from: i64) -> Self {
-        Self { keys, from, to: from - 1, revisions: Vec::new(), bytes: 0 }
+    pub(super) fn new(keys: KeySet, from: i64, goal: i64) -> Self {
+        Self { keys, from, to: from - 1, revisions: Vec::new(), bytes: 0, goal }
     }
 
     pub(super) fn holds(&self, revision: i64) -> bool {
@@ -69,7 +71,7 @@ impl Scan {
         {
             if read_revisions >= WINDOW_REVISIONS || read_bytes >= WINDOW_BYTES {
                 // An empty window causes no response, so nothing is gained by extending it.
-                return Ok(self.revisions.is_empty() || self.to - self.from >= MAX_SPAN_REVISIONS);
+                return Ok(self.revisions.is_empty() || self.to >= self.goal);
             }
 
             let most = PART_REVISIONS.min(WINDOW_REVISIONS - self.revisions.len());

@@ -63,6 +63,8 @@ pub(crate) struct Watcher {
     /// The revision from which a client would resume the watcher, going by its events alone.
     pub(crate) resume_revision: i64,
     pub(crate) state: State,
+    /// Whether no attempt has been made yet to queue events for the watcher.
+    pub(crate) is_new: bool,
     /// Whether the watcher has received no event during the current progress notification interval.
     idle: bool,
     /// `mark` is the last revision with several events that matched this watcher. While that revision is being
@@ -385,6 +387,7 @@ impl HubWorker {
             // Without a start revision, Go's client resumes from the revision that confirmed the watcher.
             resume_revision: if request.start_revision > 0 { min_revision } else { min_revision - 1 },
             state,
+            is_new: true,
             idle: true,
             mark: 0,
             list: 0,
@@ -574,6 +577,7 @@ impl HubWorker {
     /// Queues events for a watcher. Returns `false` if the stream's queue is full, or there is no memory for them.
     pub(crate) fn queue_events(&mut self, at: u32, revision: i64, batch: Arc<Batch>, is_last: bool) -> bool {
         let Some(watcher) = self.watchers[at as usize].as_mut() else { return true };
+        watcher.is_new = false;
         if !self.memory.try_charge(&batch, &watcher.stream, is_last) {
             return false;
         }
