@@ -253,6 +253,7 @@ impl Replay {
 
 fn open_machine(disk: Arc<dyn Disk>, path: &Path, rules: Rules) -> Result<Replayer, ReplayError> {
     // Skip the fsync on each commit. The file is either fsynced once when the replay finishes, or discarded.
+    // Writing it out earlier would store every state of the pages that are reused after a compaction.
     let options = backend::Options { no_sync: true, ..backend::Options::default() };
     let settings = Settings {
         leases: lease::Options {

@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use env::{Disk, OpenMode};
+use env::Disk;
 
 use crate::age::{AgeError, Identity};
 use crate::chunk::ChunkError;
@@ -231,8 +231,6 @@ pub(crate) async fn replay_logs(
     let FullName { line, index, revision, time, .. } = plan.full.name;
     let restored = Restored { line, index, revision, time, is_short: false };
     let (target, identities) = (plan.target, store.identities());
-    let failed = |source| RestoreError::Io { path: file.display().to_string(), source };
-    let written = disk.open(file, OpenMode::ReadWrite).map_err(failed)?;
     let mut work = LogReplay {
         disk,
         file,
@@ -282,8 +280,6 @@ pub(crate) async fn replay_logs(
         };
         match outcome {
             Ok(made) => {
-                // The disk works while the next object is applied, which leaves little for the final fsync.
-                written.start_write_out().map_err(failed)?;
                 observer.notify(Event::Applied { bytes: log.bytes });
                 progress = made;
             }
