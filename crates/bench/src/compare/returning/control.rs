@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use auth::password::{DEFAULT_COST, hash};
 use futures_util::future::try_join_all;
 
 use super::clients::{USERS, password, user};
 use crate::process::Cores;
 use crate::wire::{dial, local_runtime};
-
-/// The default of `--bcrypt-cost`.
-const BCRYPT_COST: u32 = 10;
 
 /// Returns the sum of both times. The work of a server is done on `cores`.
 pub(super) fn time(files: &tls::Settings, cores: &Cores, clients: usize) -> anyhow::Result<Duration> {
@@ -59,7 +57,7 @@ fn hash_passwords(cores: &Cores) -> anyhow::Result<()> {
     let hash_share = |first| {
         cores.pin_this_thread()?;
         for number in (first..USERS).step_by(cores.0.len()) {
-            std::hint::black_box(bcrypt::hash_with_salt(password(&user(number)), BCRYPT_COST, [0; 16])?);
+            std::hint::black_box(hash(&password(&user(number)), DEFAULT_COST, [0; 16])?);
         }
         anyhow::Ok(())
     };
