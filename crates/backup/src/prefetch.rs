@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::Plan;
 use crate::catalog::Stored;
@@ -74,5 +74,9 @@ fn has_room(fetched: &VecDeque<Fetch>, next: &Stored<LogName>) -> bool {
 }
 
 async fn download(store: Store, name: LogName) -> Result<Content, StoreError> {
-    Ok(Chunks::new(store.get(&Name::Log(name)).await?).collect())
+    let object = store.get(&Name::Log(name)).await?;
+    let verify = move || Chunks::new(object).collect();
+
+    // In a member, this runtime's only thread also uploads. A runtime that is shutting down starts no blocking task.
+    Ok(spawn_blocking(verify.clone()).await.unwrap_or_else(|_| verify()))
 }

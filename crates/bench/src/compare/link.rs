@@ -1,4 +1,4 @@
-//! Forwards connections on the loopback interface with a delay, like a link between two availability zones.
+//! Forwards connections on the loopback interface with a given delay.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};

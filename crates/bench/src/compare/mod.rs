@@ -140,11 +140,12 @@ pub enum Scenario {
     WholeStore,
     /// Puts and gets of 1 MB, a compaction of 200,000 deleted keys, and the creation of 20,000 watches.
     BulkRequests,
-    /// 2,000 clients with a password, a lease and a watch return to a restarted member. Needs --tls.
+    /// 2,000 clients, each with a lease and a watch, return to a restarted member. They share 20 users. Needs --tls.
     Returning,
     /// The same through the server's grpc-proxy, with a round trip of 40 ms to the member.
     ReturningProxied,
     /// 4,000 puts of 256 bytes and 1,500 puts of 10 kB per second, on a limited volume whose fsyncs are not delayed.
+    /// If a server cannot keep up, lower --load.
     VolumeLimit,
 }
 

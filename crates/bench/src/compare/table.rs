@@ -330,11 +330,11 @@ fn production_rows() -> Vec<Row> {
         cost("volume's limit, puts of 256 bytes: p50", "small.p50_us", "µs"),
         cost("volume's limit, puts of 256 bytes: p99", "small.p99_us", "µs"),
         cost("volume's limit, puts of 256 bytes: written per put", "small.bytes", "bytes"),
-        with_goal("volume's limit, puts of 256 bytes: writes", "small.writes", "/s", Goal::None),
+        with_goal("volume's limit, puts of 256 bytes: writes and flushes", "small.writes", "/s", Goal::None),
         cost("volume's limit, puts of 10 kB: p50", "medium.p50_us", "µs"),
         cost("volume's limit, puts of 10 kB: p99", "medium.p99_us", "µs"),
         cost("volume's limit, puts of 10 kB: written per put", "medium.bytes", "bytes"),
-        with_goal("volume's limit, puts of 10 kB: writes", "medium.writes", "/s", Goal::None),
+        with_goal("volume's limit, puts of 10 kB: writes and flushes", "medium.writes", "/s", Goal::None),
     ]
 }
 

@@ -2,7 +2,8 @@
 //!
 //! History is read in [windows](super::window), alternately for the watcher that lags most and for the watcher that lags
 //! least. A watcher that starts at revision 1 therefore does not hold up watchers that have almost caught up. Reading a
-//! window takes several steps if it skips many other keys. A watcher of such keys that arrives later needs a new window.
+//! window takes several steps if it skips many other keys. A watcher of such keys that arrives later needs a new window,
+//! and may first wait for the rest of those steps.
 //!
 //! If history cannot be read, the read is retried. After [`GIVE_UP_AFTER`], the watchers that need it are cancelled as if
 //! it had been compacted, because that is the response after which clients read the current state and watch again.
@@ -158,7 +159,7 @@ impl HubWorker {
         Extent::All
     }
 
-    /// Reads one range of revisions from history, and delivers its events to the unsynced watchers that need them.
+    /// Takes one step of reading a window. Once it is complete, delivers its events to the watchers that need them.
     pub(crate) fn step_catch_up(&mut self, now: Duration) -> Result<(), HistoryError> {
         if self.catch_up.not_before.is_some_and(|time| now < time) {
             return Ok(());

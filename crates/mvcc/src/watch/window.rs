@@ -1,9 +1,9 @@
 //! A window is a range of revisions that is read once, and serves all unsynced watchers whose next revision lies in it.
 //!
-//! It leaves out the keys that no unsynced watcher needs, unless there are hundreds of such watchers. For a watcher's
-//! first response, only the rest counts towards the window's size. Otherwise a client that takes one response and then
-//! watches again would need many rounds to pass the revisions of other keys. Later windows are short, because a full
-//! queue makes the worker read them again.
+//! It leaves out the keys that no unsynced watcher needs, unless there are hundreds of such watchers. If it supplies a
+//! watcher's first response, the revisions that it leaves out do not count towards its size. Otherwise a client that
+//! takes one response and then watches again would need many rounds to pass them. All other windows are short, because
+//! a full queue makes the worker read them again.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::worker::Watcher;
 use super::{History, HistoryError};
 use crate::event::{Event, RevisionEvents};
 
-/// A window is full with this many revisions. One step of a scan reads at most as many, needed or not.
+/// A window is full with this many revisions. One step of a scan reads about as many, needed or not.
 pub(super) const WINDOW_REVISIONS: usize = 1000;
 /// The same limit for the size of the records.
 pub(super) const WINDOW_BYTES: usize = 4 << 20;

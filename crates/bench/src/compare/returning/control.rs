@@ -12,7 +12,7 @@ use super::clients::{USERS, password, user};
 use crate::process::Cores;
 use crate::wire::{dial, local_runtime};
 
-/// Returns the sum of both times. The work of a server is done on `cores`.
+/// Returns the sum of both times. One thread on `cores` accepts the connections, and all of them share the hashes.
 pub(super) fn time(files: &tls::Settings, cores: &Cores, clients: usize) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     shake_hands(files, cores, clients)?;

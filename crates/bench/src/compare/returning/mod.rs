@@ -36,7 +36,7 @@ impl Route {
     }
 }
 
-/// Measures the time from the restarted member's first read until it has served the last client.
+/// Measures the time until the last client is served. It begins when the member, or its proxy, has answered a read.
 pub(super) fn round(bench: &Bench<'_>, which: usize, route: Route) -> anyhow::Result<Figures> {
     let count = (CLIENTS * bench.plan.scale.load).ceil() as usize;
     let files = bench.tls.as_ref().context("the scenario needs --tls")?;
