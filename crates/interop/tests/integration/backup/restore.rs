@@ -123,7 +123,7 @@ fn the_number_of_keys_is_right_after_a_restore_that_raised_the_revision() -> any
     let place = Place::directory()?;
     let mut member = start(&place)?;
     put(&place, &member, 1, &["a", "b"])?;
-    member.stop()?;
+    lose_disk(&mut member)?;
 
     place.restore(&member, "m1", &format!("m1=http://{}", member.peer_authority()), &["--kubernetes"])?;
     member.run()?;
