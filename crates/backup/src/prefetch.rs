@@ -12,7 +12,7 @@ use crate::store::{Store, StoreError};
 
 /// This many objects are fetched ahead, whatever their size.
 const MIN_OBJECTS: usize = 4;
-/// The time for small objects is their round trips, so more of them are fetched ahead, up to both of these limits.
+/// Latency dominates the download of a small object, so more of them are fetched ahead, up to both of these limits.
 const MAX_OBJECTS: usize = 16;
 const MAX_BYTES: u64 = 16 << 20;
 

@@ -116,12 +116,15 @@ fn read_file(file: File, len: u64) -> BoxStream<'static, object_store::Result<By
         let count = remaining.min(FILE_PIECE_BYTES);
         let reading = tokio::task::spawn_blocking(move || {
             let mut piece = Vec::with_capacity(count as usize);
-            match (&file).take(count).read_to_end(&mut piece)? as u64 == count {
-                true => Ok(Some((Bytes::from(piece), (file, remaining - count)))),
-                false => {
-                    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file shrank while it was read"))
-                }
+            (&file).take(count).read_to_end(&mut piece)?;
+            if (piece.len() as u64) < count {
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the file shrank while it was read",
+                ));
             }
+
+            Ok(Some((Bytes::from(piece), (file, remaining - count))))
         });
         reading.await?
     };

@@ -180,7 +180,7 @@ async fn restore_to(store: &Store, target: Target) -> Result<(State, Restored, V
     Ok((state_of(disk), restored, damaged))
 }
 
-/// A full disk during the last write of a full backup was reported as damage, and the restore tried an older backup.
+/// Damage would make the restore fall back to an older full backup, although this one is intact.
 #[tokio::test]
 async fn a_failed_write_ends_a_restore_and_is_not_taken_for_damage() {
     let (_, store) = shipped().await;

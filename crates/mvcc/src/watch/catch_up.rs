@@ -430,7 +430,8 @@ mod tests {
         let others = &[("other", 1); 3000];
         let store = store_with(&[&[("a", 1)], others, &[("a", 1), ("b", 1)], others, &[("a", 1), ("b", 1)]]);
         let (hub, mut worker) = Hub::new(store, Options::default());
-        let (far, near) = (watch(&hub, "a", 2), watch(&hub, "b", 3000));
+        let far = watch(&hub, "a", 2);
+        let near = watch(&hub, "b", 3000);
 
         while worker.step(Duration::ZERO).busy {}
         assert_eq!((take_events(&far), take_events(&near)), (vec![(6006, 3)], vec![(6006, 2)]));

@@ -64,7 +64,8 @@ impl Scan {
         newest: i64,
         limit: Option<usize>,
     ) -> Result<bool, HistoryError> {
-        let (mut read_revisions, mut read_bytes) = (0, 0);
+        let mut read_revisions = 0;
+        let mut read_bytes = 0;
         while self.to < newest
             && self.revisions.len() < WINDOW_REVISIONS
             && self.bytes < limit.unwrap_or(WINDOW_BYTES)

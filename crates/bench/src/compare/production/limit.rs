@@ -39,7 +39,8 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, volumes: &[Volume]) -> anyh
         plan.space.value_bytes = load.value_bytes;
 
         let measured = member.measure(&plan)?;
-        let (put, written) = (measured.class("put")?, measured.written);
+        let put = measured.class("put")?;
+        let written = measured.written;
         let values =
             [put.p50_us, put.p99_us, written.bytes / put.count as f64, written.writes / window.as_secs_f64()];
         figures.extend(load.metrics.into_iter().zip(values));

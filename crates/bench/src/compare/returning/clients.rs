@@ -50,7 +50,8 @@ impl Clients {
 
     /// Serves all clients at once, and returns how many attempts failed. All stay connected until the last is served.
     pub async fn resume_all(&self, authority: &str) -> anyhow::Result<usize> {
-        let (errors, last_error) = (Cell::new(0), Cell::new(None));
+        let errors = Cell::new(0);
+        let last_error = Cell::new(None);
         let resume = async |registration: &Registration| {
             loop {
                 match registration.resume(authority).await {

@@ -59,7 +59,8 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, route: Route) -> anyhow::Re
     }
 
     let authority = &servers[servers.len() - 1].authority;
-    let (mut errors, runtime) = (0, local_runtime()?);
+    let runtime = local_runtime()?;
+    let mut errors = 0;
     let cost = runtime.block_on(Cost::of(&servers, async {
         errors = clients.resume_all(authority).await?;
         Ok(())
