@@ -2,6 +2,7 @@
 //!
 //! As in etcd, the length shows whether the checksum is there, because a database consists of whole sectors.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::{io, thread};
@@ -15,6 +16,8 @@ const SECTOR_BYTES: u64 = 512;
 const CHUNK_BYTES: usize = 1 << 20;
 /// The number of chunks by which a copy may be ahead of its checksum.
 const BUFFERS: usize = 8;
+/// How much a thread reads at a time for its own use. A restore needs more CPU with larger pieces, and with smaller ones.
+const PIECE_BYTES: usize = 64 << 10;
 
 pub type Checksum = [u8; CHECKSUM_BYTES as usize];
 
@@ -90,10 +93,37 @@ impl SnapshotFile {
         if self.layout() != Layout::WithChecksum {
             return Ok(Verdict::NoChecksum);
         }
+        self.compare(self.copy_and_hash(write)?)
+    }
+
+    /// Compares a copy of the database with this file's checksum, while the copy is being written. `lengths` yields the
+    /// lengths that the copy has reached. A failure to read the copy counts as [`CopyError::Write`].
+    #[doc(hidden)]
+    pub fn verify_copy(
+        &self,
+        copy: &dyn File,
+        lengths: impl Iterator<Item = u64>,
+    ) -> Result<Verdict, CopyError> {
+        assert_eq!(self.layout(), Layout::WithChecksum);
+
+        let mut hasher = Context::new(&SHA256);
+        let mut piece = Vec::new();
+        let mut offset = 0;
+        for len in lengths {
+            while offset < len {
+                read_piece(copy, &mut piece, offset..len).map_err(CopyError::Write)?;
+                hasher.update(&piece);
+                offset += piece.len() as u64;
+            }
+        }
+
+        self.compare(finish(hasher))
+    }
+
+    fn compare(&self, computed: Checksum) -> Result<Verdict, CopyError> {
         let mut stored = Checksum::default();
         self.read(&mut stored, self.database_len())?;
 
-        let computed = self.copy_and_hash(write)?;
         Ok(if stored == computed { Verdict::Valid } else { Verdict::Mismatch { stored, computed } })
     }
 
@@ -114,12 +144,12 @@ impl SnapshotFile {
                 hasher.update(&chunk);
                 free_sender.send(chunk).expect("the receiver outlives this thread");
             }
-            Checksum::try_from(hasher.finish().as_ref()).expect("a SHA-256 checksum has 32 bytes")
+            finish(hasher)
         };
 
         thread::scope(|scope| {
             let hashing = thread::Builder::new().spawn_scoped(scope, hash).map_err(CopyError::Read)?;
-            for offset in self.chunk_offsets() {
+            for offset in (0..self.database_len()).step_by(CHUNK_BYTES) {
                 let mut chunk = free.recv().expect("the hashing thread returns each buffer");
                 self.read_chunk(&mut chunk, offset)?;
                 write(&chunk, offset).map_err(CopyError::Write)?;
@@ -131,18 +161,15 @@ impl SnapshotFile {
         })
     }
 
-    /// Passes each chunk of the database and its offset to `write`.
+    /// Passes each piece of the database and its offset to `write`.
     pub fn copy(&self, mut write: impl FnMut(&[u8], u64) -> io::Result<()>) -> Result<(), CopyError> {
-        let mut chunk = Vec::new();
-        for offset in self.chunk_offsets() {
-            self.read_chunk(&mut chunk, offset)?;
-            write(&chunk, offset).map_err(CopyError::Write)?;
+        let len = self.database_len();
+        let mut piece = Vec::new();
+        for offset in (0..len).step_by(PIECE_BYTES) {
+            read_piece(&*self.file, &mut piece, offset..len).map_err(CopyError::Read)?;
+            write(&piece, offset).map_err(CopyError::Write)?;
         }
         Ok(())
-    }
-
-    fn chunk_offsets(&self) -> impl Iterator<Item = u64> {
-        (0..self.database_len()).step_by(CHUNK_BYTES)
     }
 
     fn read_chunk(&self, chunk: &mut Vec<u8>, offset: u64) -> Result<(), CopyError> {
@@ -151,11 +178,25 @@ impl SnapshotFile {
     }
 
     fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), CopyError> {
-        if self.file.read_at(buffer, offset).map_err(CopyError::Read)? < buffer.len() {
-            return Err(CopyError::Read(io::Error::other("the file was truncated while it was being read")));
-        }
-        Ok(())
+        read_exactly(&*self.file, buffer, offset).map_err(CopyError::Read)
     }
+}
+
+/// Reads the start of `range`.
+fn read_piece(file: &dyn File, piece: &mut Vec<u8>, range: Range<u64>) -> io::Result<()> {
+    piece.resize((range.end - range.start).min(PIECE_BYTES as u64) as usize, 0);
+    read_exactly(file, piece, range.start)
+}
+
+fn read_exactly(file: &dyn File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    if file.read_at(buffer, offset)? < buffer.len() {
+        return Err(io::Error::other("the file was truncated while it was being read"));
+    }
+    Ok(())
+}
+
+fn finish(hasher: Context) -> Checksum {
+    Checksum::try_from(hasher.finish().as_ref()).expect("a SHA-256 checksum has 32 bytes")
 }
 
 #[cfg(test)]
@@ -214,9 +255,29 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_is_valid_only_if_it_is_whole_and_unchanged() {
+        let database: Vec<u8> = (0..=250).cycle().take(3 * PIECE_BYTES + 512).collect();
+        let snapshot = file_with(&[&database[..], digest(&SHA256, &database).as_ref()].concat());
+        let len = database.len() as u64;
+        let copy = file_with(&[]).file;
+        snapshot.copy(|piece, offset| copy.write_at(piece, offset)).unwrap();
+        let verify = |lengths: &[u64]| snapshot.verify_copy(&*copy, lengths.iter().copied());
+
+        for lengths in [&[len][..], &[0, 1, 1, len - 1, len]] {
+            assert_eq!(verify(lengths).unwrap(), Verdict::Valid);
+        }
+        assert!(matches!(verify(&[len - 1]), Ok(Verdict::Mismatch { .. })));
+        assert!(matches!(verify(&[len + 1]), Err(CopyError::Write(_))));
+
+        copy.write_at(&[255], len / 2).unwrap();
+        assert!(matches!(verify(&[len]), Ok(Verdict::Mismatch { .. })));
+    }
+
+    #[test]
     fn a_file_that_shrinks_is_an_error() {
         let snapshot = file_with(&[0; 1024 + CHECKSUM_BYTES as usize]);
         snapshot.file.set_len(512).unwrap();
         assert!(snapshot.verify().unwrap_err().to_string().contains("truncated"));
+        assert!(matches!(snapshot.copy(|_, _| Ok(())), Err(CopyError::Read(_))));
     }
 }

@@ -1,8 +1,9 @@
 //! Places the database of a snapshot file for `snapshot restore`, with etcd's error texts.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Sender};
+use std::thread;
 
 use backup::snapshot_file::{CHECKSUM_BYTES, CopyError, Layout, SnapshotFile, Verdict};
 use env::{Disk, File, OpenMode};
@@ -11,8 +12,10 @@ use super::Material;
 use crate::compressed::Compressed;
 use crate::failure::Failure;
 use crate::files::refused;
-use crate::flushing_writer::FlushingWriter;
 use crate::progress::Progress;
+
+/// The disk writes one step while the next is copied. The fsyncs of a member on that disk wait for one step at most.
+const STEP_BYTES: u64 = 1 << 20;
 
 /// The file given to `snapshot restore`.
 pub struct Source {
@@ -36,24 +39,67 @@ impl Source {
         Ok(Self { path: path.to_owned(), content, skip_hash_check })
     }
 
-    /// Passes each chunk of the database to `write`, then compares the checksum.
+    /// Copies on another thread, which never waits for the checksum. If hashing is the slower, it also hides the fsync.
+    fn copy_and_verify(&self, snapshot: &SnapshotFile, target: &dyn File, db: &Path) -> Result<(), Failure> {
+        let (reached, lengths) = mpsc::channel();
+
+        thread::scope(|scope| {
+            let copying = thread::Builder::new()
+                .spawn_scoped(scope, move || self.copy(snapshot, target, db, &reached))
+                .map_err(refused("write", db))?;
+            let verified = self.verify(snapshot, target, db, lengths);
+
+            // A failed copy causes a mismatch too, so its own error comes first.
+            copying.join().expect("copying does not panic")?;
+            verified
+        })
+    }
+
+    /// Writes the database to `target` and makes it durable. Meanwhile, it reports the lengths that `target` has reached.
     fn copy(
         &self,
         snapshot: &SnapshotFile,
+        target: &dyn File,
         db: &Path,
-        mut write: impl FnMut(&[u8]) -> io::Result<()>,
+        reached: &Sender<u64>,
     ) -> Result<(), Failure> {
-        let mut progress = Progress::start("copying", snapshot.database_len());
-        let write = |chunk: &[u8], _| write(chunk).map(|()| progress.advance(chunk.len() as u64));
-        let failed = |error| match error {
-            CopyError::Read(error) => refused("read", &self.path)(error),
-            CopyError::Write(error) => refused("write", db)(error),
+        let mut reported = 0;
+        let write = |piece: &[u8], offset| {
+            target.write_at(piece, offset)?;
+
+            let len = offset + piece.len() as u64;
+            if len - reported >= STEP_BYTES || len == snapshot.database_len() {
+                target.start_write_out()?;
+                // If the verification has stopped, it reports the reason itself.
+                let _ = reached.send(len);
+                reported = len;
+            }
+            Ok(())
         };
+
+        snapshot.copy(write).map_err(|error| self.failure(error, db))?;
+        target.sync_all().map_err(refused("sync", db))
+    }
+
+    /// Compares `target` with the checksum of `snapshot`, reading it up to each of `lengths` in turn.
+    fn verify(
+        &self,
+        snapshot: &SnapshotFile,
+        target: &dyn File,
+        db: &Path,
+        lengths: impl IntoIterator<Item = u64>,
+    ) -> Result<(), Failure> {
+        let total = snapshot.database_len();
+        let mut progress = Progress::start("copying", total);
+        let lengths = lengths.into_iter().inspect(|&len| progress.set(len, total));
+
         if self.skip_hash_check {
-            return snapshot.copy(write).map_err(failed);
+            // Only the progress bar needs them.
+            lengths.for_each(drop);
+            return Ok(());
         }
 
-        match snapshot.copy_and_verify(write).map_err(failed)? {
+        match snapshot.verify_copy(target, lengths).map_err(|error| self.failure(error, db))? {
             Verdict::Valid => Ok(()),
             Verdict::NoChecksum => unreachable!("check_length refuses a file without a checksum"),
             Verdict::Mismatch { stored, computed } => Err(Failure::error(format!(
@@ -63,6 +109,13 @@ impl Source {
             ))),
         }
     }
+
+    fn failure(&self, error: CopyError, db: &Path) -> Failure {
+        match error {
+            CopyError::Read(error) => refused("read", &self.path)(error),
+            CopyError::Write(error) => refused("write", db)(error),
+        }
+    }
 }
 
 impl Material for Source {
@@ -70,18 +123,18 @@ impl Material for Source {
         let target = disk.open(db, OpenMode::CreateNew(0o600)).map_err(refused("open", db))?;
 
         match &self.content {
-            Content::Plain(snapshot) => {
-                let mut writer = FlushingWriter::at(db, target.clone());
-                self.copy(snapshot, db, |chunk| writer.append(chunk))?;
-            }
+            Content::Plain(snapshot) => self.copy_and_verify(snapshot, &*target, db),
             Content::Compressed(archive) => {
                 archive.decompress(&*target, &disk.parent_of(db))?;
+
                 let snapshot = check_length(&target, db, self.skip_hash_check)?;
-                self.copy(&snapshot, db, |_| Ok(()))?;
-                target.set_len(snapshot.database_len()).map_err(refused("truncate", db))?;
+                let len = snapshot.database_len();
+                self.verify(&snapshot, &*target, db, (0..len).step_by(STEP_BYTES as usize).chain([len]))?;
+
+                target.set_len(len).map_err(refused("truncate", db))?;
+                target.sync_all().map_err(refused("sync", db))
             }
         }
-        target.sync_all().map_err(refused("sync", db))
     }
 }
 
@@ -111,4 +164,84 @@ fn check_length(file: &Arc<dyn File>, path: &Path, skip_hash_check: bool) -> Res
 fn go_bytes(bytes: &[u8]) -> String {
     let numbers: Vec<_> = bytes.iter().map(u8::to_string).collect();
     format!("[{}]", numbers.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::digest::{SHA256, digest};
+    use env::sim::{Fault, SimDisk, Survival};
+
+    use super::*;
+
+    /// Two whole steps and a short one.
+    fn database() -> Vec<u8> {
+        (0..=250).cycle().take(2 * STEP_BYTES as usize + 4096).collect()
+    }
+
+    fn disk_with_snapshot_of(database: &[u8]) -> SimDisk {
+        let disk = SimDisk::new();
+        let file = disk.open(Path::new("snapshot"), OpenMode::CreateNew(0o600)).unwrap();
+        file.write_at(&[database, digest(&SHA256, database).as_ref()].concat(), 0).unwrap();
+        disk
+    }
+
+    fn place(disk: &SimDisk, skip_hash_check: bool) -> Result<(), String> {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        Source::open(&*disk, Path::new("snapshot"), skip_hash_check)
+            .and_then(|source| source.place(&disk, Path::new("db")))
+            .map_err(|failure| failure.text.unwrap())
+    }
+
+    #[test]
+    fn the_placed_database_is_whole_and_durable() {
+        let database = database();
+        for skip_hash_check in [false, true] {
+            let disk = disk_with_snapshot_of(&database);
+            place(&disk, skip_hash_check).unwrap();
+            disk.sync_dir(&disk.parent_of(Path::new("db"))).unwrap();
+
+            let placed = disk.crash(Survival::Nothing).open(Path::new("db"), OpenMode::Read).unwrap();
+            let mut bytes = vec![0; placed.len().unwrap() as usize];
+            placed.read_at(&mut bytes, 0).unwrap();
+            assert!(bytes == database);
+        }
+    }
+
+    #[test]
+    fn a_failure_of_the_disk_is_not_reported_as_a_wrong_checksum() {
+        let database = database();
+        let healthy = disk_with_snapshot_of(&database);
+        let before = healthy.operations();
+        place(&healthy, false).unwrap();
+
+        for operation in before + 1..=healthy.operations() {
+            let disk = disk_with_snapshot_of(&database);
+            disk.fail_after(operation, Fault::OneError);
+
+            let error = place(&disk, false).unwrap_err();
+            assert!(
+                ["open db: ", "write db: ", "sync db: "].iter().any(|start| error.starts_with(start)),
+                "{error}"
+            );
+        }
+
+        let disk = disk_with_snapshot_of(&database);
+        disk.fail_reads(Path::new("snapshot"), STEP_BYTES + 1..STEP_BYTES + 2);
+        assert!(place(&disk, false).unwrap_err().starts_with("read snapshot: "));
+    }
+
+    #[test]
+    fn a_changed_byte_is_refused_unless_the_check_is_skipped() {
+        let database = database();
+        for offset in [0, STEP_BYTES, database.len() as u64 - 1] {
+            let damaged = || {
+                let disk = disk_with_snapshot_of(&database);
+                disk.flip_bit(Path::new("snapshot"), offset, 0);
+                disk
+            };
+
+            assert!(place(&damaged(), false).unwrap_err().starts_with("expected sha256 "));
+            assert_eq!(place(&damaged(), true), Ok(()));
+        }
+    }
 }
