@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddrV4;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -55,6 +55,11 @@ pub(crate) fn write_out(_: &File) -> io::Result<()> {
 /// Does nothing, like [`write_out`].
 pub(crate) fn start_write_out(_: &File) -> io::Result<()> {
     Ok(())
+}
+
+/// Returns `false`, which stands for "not known".
+pub fn writes_synchronously(_dir: &Path) -> bool {
+    false
 }
 
 /// Returns `None`, so that the caller uses `flock`, as etcd does on macOS.

@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, OFlags};
+use rustix::fs::{FallocateFlags, IFlags, OFlags, StatVfsMountFlags};
 
 /// Turns on direct I/O. If that is unsupported, the file keeps using the page cache.
 pub(crate) fn enable_direct_io(file: &File) {
@@ -59,6 +59,15 @@ fn sync_file_range(file: &File, flags: libc::c_uint) -> io::Result<()> {
     // unavailable and the error is ignored. Otherwise the first error came from the disk and is returned, whatever
     // its errno.
     call(flags).or_else(|error| if call(0).is_err() { Ok(()) } else { Err(error) })
+}
+
+/// Returns whether each write to a new file in `dir` is known to wait for the disk, because of the mount option `sync` or
+/// of `chattr +S`.
+pub fn writes_synchronously(dir: &Path) -> bool {
+    let Ok(dir) = File::open(dir) else { return false };
+
+    rustix::fs::fstatvfs(&dir).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::SYNCHRONOUS))
+        || rustix::fs::ioctl_getflags(&dir).is_ok_and(|flags| flags.contains(IFlags::SYNC))
 }
 
 /// Takes an open file description (OFD) lock on the whole file, and returns whether it was free. Returns `None` if

@@ -29,6 +29,15 @@ enum Content {
     Compressed(Compressed),
 }
 
+/// The size of the writes to the copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    /// Small writes need the least CPU.
+    Pieces,
+    /// For a volume on which each write waits for the disk.
+    WholeSteps,
+}
+
 impl Source {
     pub fn open(disk: &dyn Disk, path: &Path, skip_hash_check: bool) -> Result<Self, Failure> {
         let file = disk.open(path, OpenMode::Read).map_err(refused("open", path))?;
@@ -39,46 +48,30 @@ impl Source {
         Ok(Self { path: path.to_owned(), content, skip_hash_check })
     }
 
-    /// Copies on another thread, which never waits for the checksum. If hashing is the slower, it also hides the fsync.
-    fn copy_and_verify(&self, snapshot: &SnapshotFile, target: &dyn File, db: &Path) -> Result<(), Failure> {
+    /// Copies on another thread, which never waits for the checksum. If hashing is the slower, it therefore hides the
+    /// fsync, but may have to read the copy from the disk.
+    fn copy_and_verify(
+        &self,
+        snapshot: &SnapshotFile,
+        target: &dyn File,
+        db: &Path,
+        writes: Writes,
+    ) -> Result<(), Failure> {
         let (reached, lengths) = mpsc::channel();
+        let copy_durably = move || {
+            copy(snapshot, target, writes, &reached).map_err(|error| self.failure(error, db))?;
+            target.sync_all().map_err(refused("sync", db))
+        };
 
         thread::scope(|scope| {
-            let copying = thread::Builder::new()
-                .spawn_scoped(scope, move || self.copy(snapshot, target, db, &reached))
-                .map_err(refused("write", db))?;
+            let copying =
+                thread::Builder::new().spawn_scoped(scope, copy_durably).map_err(refused("write", db))?;
             let verified = self.verify(snapshot, target, db, lengths);
 
             // A failed copy causes a mismatch too, so its own error comes first.
             copying.join().expect("copying does not panic")?;
             verified
         })
-    }
-
-    /// Writes the database to `target` and makes it durable. Meanwhile, it reports the lengths that `target` has reached.
-    fn copy(
-        &self,
-        snapshot: &SnapshotFile,
-        target: &dyn File,
-        db: &Path,
-        reached: &Sender<u64>,
-    ) -> Result<(), Failure> {
-        let mut reported = 0;
-        let write = |piece: &[u8], offset| {
-            target.write_at(piece, offset)?;
-
-            let len = offset + piece.len() as u64;
-            if len - reported >= STEP_BYTES || len == snapshot.database_len() {
-                target.start_write_out()?;
-                // If the verification has stopped, it reports the reason itself.
-                let _ = reached.send(len);
-                reported = len;
-            }
-            Ok(())
-        };
-
-        snapshot.copy(write).map_err(|error| self.failure(error, db))?;
-        target.sync_all().map_err(refused("sync", db))
     }
 
     /// Compares `target` with the checksum of `snapshot`, reading it up to each of `lengths` in turn.
@@ -123,7 +116,11 @@ impl Material for Source {
         let target = disk.open(db, OpenMode::CreateNew(0o600)).map_err(refused("open", db))?;
 
         match &self.content {
-            Content::Plain(snapshot) => self.copy_and_verify(snapshot, &*target, db),
+            Content::Plain(snapshot) => {
+                let is_synchronous = env::platform::writes_synchronously(&disk.parent_of(db));
+                let writes = if is_synchronous { Writes::WholeSteps } else { Writes::Pieces };
+                self.copy_and_verify(snapshot, &*target, db, writes)?;
+            }
             Content::Compressed(archive) => {
                 archive.decompress(&*target, &disk.parent_of(db))?;
 
@@ -132,10 +129,53 @@ impl Material for Source {
                 self.verify(&snapshot, &*target, db, (0..len).step_by(STEP_BYTES as usize).chain([len]))?;
 
                 target.set_len(len).map_err(refused("truncate", db))?;
-                target.sync_all().map_err(refused("sync", db))
+                target.sync_all().map_err(refused("sync", db))?;
             }
         }
+
+        // An empty file would open as a new database.
+        if target.is_empty().map_err(refused("stat", db))? {
+            return Err(Failure::error(format!(
+                "{}: the file is truncated: it holds no database",
+                self.path.display()
+            )));
+        }
+        Ok(())
     }
+}
+
+/// Writes the database to `target`, and reports the length that `target` has reached after each step.
+fn copy(
+    snapshot: &SnapshotFile,
+    target: &dyn File,
+    writes: Writes,
+    reached: &Sender<u64>,
+) -> Result<(), CopyError> {
+    let mut step = Vec::new();
+    let mut step_start = 0;
+
+    snapshot.copy(|piece, offset| {
+        match writes {
+            Writes::Pieces => target.write_at(piece, offset)?,
+            Writes::WholeSteps => step.extend_from_slice(piece),
+        }
+
+        let len = offset + piece.len() as u64;
+        if len - step_start < STEP_BYTES && len < snapshot.database_len() {
+            return Ok(());
+        }
+
+        if writes == Writes::WholeSteps {
+            target.write_at(&step, step_start)?;
+            step.clear();
+        }
+        target.start_write_out()?;
+        step_start = len;
+
+        // If the verification has stopped, it reports the reason itself.
+        let _ = reached.send(len);
+        Ok(())
+    })
 }
 
 /// Refuses a file whose length shows that it cannot be restored.
@@ -228,6 +268,29 @@ mod tests {
         let disk = disk_with_snapshot_of(&database);
         disk.fail_reads(Path::new("snapshot"), STEP_BYTES + 1..STEP_BYTES + 2);
         assert!(place(&disk, false).unwrap_err().starts_with("read snapshot: "));
+    }
+
+    /// Regression test: small writes made a restore to a volume with the mount option `sync` up to 15 times slower.
+    #[test]
+    fn a_synchronous_volume_gets_one_write_for_each_step() {
+        let disk = disk_with_snapshot_of(&database());
+        let source = Source::open(&disk, Path::new("snapshot"), false).unwrap();
+        let Content::Plain(snapshot) = &source.content else { panic!("the file is not compressed") };
+        let target = disk.open(Path::new("db"), OpenMode::CreateNew(0o600)).unwrap();
+
+        let before = disk.operations();
+        source.copy_and_verify(snapshot, &*target, Path::new("db"), Writes::WholeSteps).unwrap();
+
+        // Three writes with their write-outs, and the fsync.
+        assert_eq!(disk.operations() - before, 3 * 2 + 1);
+    }
+
+    #[test]
+    fn a_file_of_the_length_of_a_checksum_is_refused() {
+        for skip_hash_check in [false, true] {
+            let error = place(&disk_with_snapshot_of(&[]), skip_hash_check).unwrap_err();
+            assert_eq!(error, "snapshot: the file is truncated: it holds no database");
+        }
     }
 
     #[test]
