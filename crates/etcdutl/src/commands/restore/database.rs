@@ -27,6 +27,14 @@ impl Restore {
         db.read()
             .verify_checksums()
             .map_err(|source| self.unusable(bolt::OpenError::Corrupt { path: path.to_owned(), source }))?;
+
+        // This also refuses a short file of zeros, which opens as a new database.
+        if db.read().bucket(BucketId::Meta.name())?.is_none() {
+            return Err(
+                self.with_source_name(Failure::error("not an etcd database: it has no bucket \"meta\""))
+            );
+        }
+
         let mut latest = latest_revision(&db.read()).map_err(|failure| self.with_source_name(failure))?;
         warn_if_newer(&db.read())?;
         let mut tx = db.write()?;

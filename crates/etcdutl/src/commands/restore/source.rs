@@ -119,7 +119,7 @@ impl Material for Source {
             Content::Plain(snapshot) => {
                 let is_synchronous = env::platform::writes_synchronously(&disk.parent_of(db));
                 let writes = if is_synchronous { Writes::WholeSteps } else { Writes::Pieces };
-                self.copy_and_verify(snapshot, &*target, db, writes)?;
+                self.copy_and_verify(snapshot, &*target, db, writes)
             }
             Content::Compressed(archive) => {
                 archive.decompress(&*target, &disk.parent_of(db))?;
@@ -129,18 +129,9 @@ impl Material for Source {
                 self.verify(&snapshot, &*target, db, (0..len).step_by(STEP_BYTES as usize).chain([len]))?;
 
                 target.set_len(len).map_err(refused("truncate", db))?;
-                target.sync_all().map_err(refused("sync", db))?;
+                target.sync_all().map_err(refused("sync", db))
             }
         }
-
-        // An empty file would open as a new database.
-        if target.is_empty().map_err(refused("stat", db))? {
-            return Err(Failure::error(format!(
-                "{}: the file is truncated: it holds no database",
-                self.path.display()
-            )));
-        }
-        Ok(())
     }
 }
 
@@ -218,6 +209,23 @@ mod tests {
         (0..=250).cycle().take(2 * STEP_BYTES as usize + 4096).collect()
     }
 
+    fn database_of_another_program() -> Vec<u8> {
+        let disk = SimDisk::new();
+        let db = bolt::Db::open(Arc::new(disk.clone()), Path::new("db"), bolt::Options::default()).unwrap();
+        let mut tx = db.write().unwrap();
+        tx.create_bucket_if_missing(b"other").unwrap();
+        tx.commit().unwrap();
+
+        read_db(&disk)
+    }
+
+    fn read_db(disk: &SimDisk) -> Vec<u8> {
+        let file = disk.open(Path::new("db"), OpenMode::Read).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_at(&mut bytes, 0).unwrap();
+        bytes
+    }
+
     fn disk_with_snapshot_of(database: &[u8]) -> SimDisk {
         let disk = SimDisk::new();
         let file = disk.open(Path::new("snapshot"), OpenMode::CreateNew(0o600)).unwrap();
@@ -240,10 +248,7 @@ mod tests {
             place(&disk, skip_hash_check).unwrap();
             disk.sync_dir(&disk.parent_of(Path::new("db"))).unwrap();
 
-            let placed = disk.crash(Survival::Nothing).open(Path::new("db"), OpenMode::Read).unwrap();
-            let mut bytes = vec![0; placed.len().unwrap() as usize];
-            placed.read_at(&mut bytes, 0).unwrap();
-            assert!(bytes == database);
+            assert!(read_db(&disk.crash(Survival::Nothing)) == database);
         }
     }
 
@@ -285,11 +290,19 @@ mod tests {
         assert_eq!(disk.operations() - before, 3 * 2 + 1);
     }
 
+    /// Regression test: each of these became an empty cluster.
     #[test]
-    fn a_file_of_the_length_of_a_checksum_is_refused() {
-        for skip_hash_check in [false, true] {
-            let error = place(&disk_with_snapshot_of(&[]), skip_hash_check).unwrap_err();
-            assert_eq!(error, "snapshot: the file is truncated: it holds no database");
+    fn a_file_without_an_etcd_database_is_refused() {
+        let zeros = [0, 512, 4096, 16384].map(|len| vec![0; len]);
+
+        for content in zeros.into_iter().chain([database_of_another_program()]) {
+            for words in [&["snapshot"][..], &["snapshot", "--skip-hash-check"]] {
+                let disk = disk_with_snapshot_of(&content);
+
+                let error = crate::restore(Arc::new(disk.clone()), words).unwrap_err();
+                assert_eq!(error, "snapshot: not an etcd database: it has no bucket \"meta\"");
+                assert!(!disk.exists(Path::new("default.etcd/member")).unwrap());
+            }
         }
     }
 
