@@ -1,7 +1,7 @@
 //! Writes a large file so that its final fsync has little to do.
 //!
 //! A [`PacedWriter`] keeps the page cache clean, but a disk with a large write cache of its own would still flush the whole
-//! file at the end. With an fsync now and then, it does that while the checksum is being computed.
+//! file at the end. With an fsync now and then, it does that while the rest of the file arrives.
 //!
 //! That pays only on a local disk. A mounted bucket, for example, stores the whole object again at each fsync.
 

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::files::refused;
 use crate::progress::Progress;
 
-/// The disk writes one step while the next is copied. The fsyncs of a member on that disk wait for one step at most.
+/// The disk writes one step while the next is copied. That keeps its queue short for a member on the same disk.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// The file given to `snapshot restore`.
@@ -275,7 +275,7 @@ mod tests {
         assert!(place(&disk, false).unwrap_err().starts_with("read snapshot: "));
     }
 
-    /// Regression test: small writes made a restore to a volume with the mount option `sync` up to 15 times slower.
+    /// With the mount option `sync`, each write costs a journal commit.
     #[test]
     fn a_synchronous_volume_gets_one_write_for_each_step() {
         let disk = disk_with_snapshot_of(&database());
