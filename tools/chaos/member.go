@@ -171,8 +171,7 @@ func (m *member) supervise() {
 		m.lastExit.Store(cmd.ProcessState)
 		m.process.Store(nil)
 
-		// retcd aborts on a panic.
-		if m.endedBy(syscall.SIGABRT, syscall.SIGBUS, syscall.SIGSEGV, syscall.SIGILL) {
+		if m.endedBy(crashSignals...) {
 			violation("crash", "%s on %v (%v); see %s", running, m, err, m.log.Name())
 		}
 		if !m.killed.Load() && !m.leaving.Load() {
@@ -212,7 +211,14 @@ func (m *member) followLog(output io.Reader, running product) {
 }
 
 func (m *member) endedBy(signals ...syscall.Signal) bool {
-	status := m.lastExit.Load().Sys().(syscall.WaitStatus)
+	return endedBy(m.lastExit.Load(), signals)
+}
+
+// crashSignals end a process that has a bug. retcd aborts on a panic.
+var crashSignals = []syscall.Signal{syscall.SIGABRT, syscall.SIGBUS, syscall.SIGSEGV, syscall.SIGILL}
+
+func endedBy(exit *os.ProcessState, signals []syscall.Signal) bool {
+	status := exit.Sys().(syscall.WaitStatus)
 	return status.Signaled() && slices.Contains(signals, status.Signal())
 }
 

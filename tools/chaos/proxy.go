@@ -27,6 +27,9 @@ func (m *member) superviseProxy() {
 
 		release := context.AfterFunc(m.proxyClient.Ctx(), func() { cmd.Process.Kill() })
 		err := cmd.Wait()
+		if endedBy(cmd.ProcessState, crashSignals) {
+			violation("crash", "the proxy of %v (%v); see %s", m, err, log.Name())
+		}
 		if release() {
 			say("EXIT of the proxy of %v (%v); see %s", m, err, log.Name())
 			count("unprovoked exits of a proxy")

@@ -181,6 +181,7 @@ pub fn ctl(member: &Member) -> Ctl {
 }
 
 /// Polls `done` until it returns true. `what` describes the condition in the timeout error.
+#[track_caller]
 pub fn eventually(what: &str, done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     waiting::Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL).block_until(what, done)
 }

@@ -23,7 +23,8 @@ impl Wait {
         Self { interval, ..self }
     }
 
-    /// Blocks until `holds` returns `true` or fails. The error after the timeout names the condition by `what`.
+    /// Blocks until `holds` returns `true` or fails. The error after the timeout has `what` and the caller's location.
+    #[track_caller]
     pub fn block_until(
         self,
         what: &str,
@@ -33,8 +34,9 @@ impl Wait {
         while !holds()? {
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "timed out after {:?} waiting until {what}",
-                self.timeout
+                "timed out after {:?} waiting until {what} (at {})",
+                self.timeout,
+                std::panic::Location::caller()
             );
             std::thread::sleep(self.interval);
         }
@@ -65,7 +67,8 @@ mod tests {
     #[test]
     fn a_condition_that_never_holds_is_named_in_the_error() {
         let error = Wait::up_to(Duration::ZERO).block_until("a leader exists", || Ok(false)).unwrap_err();
-        assert_eq!(error.to_string(), "timed out after 0ns waiting until a leader exists");
+        let expected = concat!("timed out after 0ns waiting until a leader exists (at ", file!());
+        assert!(error.to_string().starts_with(expected), "{error}");
     }
 
     #[tokio::test]

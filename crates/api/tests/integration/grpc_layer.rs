@@ -1,6 +1,5 @@
 //! Tests the gRPC layer on its own over loopback sockets: framing, limits, error messages, streams and shutdown.
 
-use std::cell::Cell;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -485,9 +484,7 @@ async fn stopping_waits_for_unary_calls_and_not_for_streams() {
     let mut incoming = within(response).await.unwrap().into_body();
     within(incoming.data()).await.unwrap().unwrap();
 
-    let begun = Cell::new(false);
     let slow = async {
-        begun.set(true);
         client.try_call(request(NEVER).header("grpc-timeout", "300m"), vec![frame(&put("", ""))]).await
     };
     let stop = async {
@@ -497,7 +494,6 @@ async fn stopping_waits_for_unary_calls_and_not_for_streams() {
         assert_eq!(fixture.serving.connections(), 0);
     };
     let (answer, ()) = within(async { tokio::join!(slow, stop) }).await;
-    assert!(begun.get());
     assert_eq!(answer.unwrap().code(), 4, "the call must be allowed to finish");
     assert!(TcpStream::connect(fixture.address()).await.is_err(), "the listener is closed");
     while let Some(Ok(_)) = within(incoming.data()).await {}

@@ -221,7 +221,11 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
             open.send(())?;
             let mut seen = Vec::new();
             while seen.last().is_none_or(|value| value != "17") {
-                seen.extend(watch.values(1).await?);
+                for event in watch.next().await?.events {
+                    let kv = event.kv.context("an event without its key")?;
+                    ensure!(kv.version == seen.len() as i64 + 1, "{kv:?} follows {seen:?}");
+                    seen.push(String::from_utf8(kv.value.to_vec())?);
+                }
             }
             Ok(seen)
         })
@@ -236,6 +240,7 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
     cluster.members[leader].kill()?;
     (6..18).try_for_each(put)?;
     let mut seen = watching.join().map_err(|_| anyhow::anyhow!("the watch panicked"))??;
+    // A repeated put gives one value two versions.
     seen.dedup();
     let expected: Vec<String> = (0..18).map(|number| number.to_string()).collect();
     ensure!(seen == expected, "{seen:?}");

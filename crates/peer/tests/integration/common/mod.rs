@@ -27,6 +27,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until the condition is true.
+#[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     waiting::Wait::up_to(WAIT_TIMEOUT)
         .block_until(what, || Ok(holds()))
