@@ -436,7 +436,7 @@ pub static SETTINGS: &[Setting] = &[
          --pre-vote=false."),
     row(Section::Clustering, "redirect-clients", File::Same, Slot::Bool(at!(redirect_clients)), None,
         "Send clients to the other members while this member has no leader and cannot reach a quorum. It asks clients \
-         to reconnect, and makes the Go and Rust clients repeat their calls and resume their watches."),
+         to reconnect, and makes the Go and Rust clients repeat their calls."),
     row(Section::Clustering, "max-unsynced-bytes", File::Same, Slot::Uint64(at!(max_unsynced_bytes)), None,
         "Size in bytes of the committed Raft entries that this member may apply and answer before its own WAL has made \
          them durable. At this limit, a member with a stalled disk refuses requests. 0 makes every entry wait for the \

@@ -100,6 +100,7 @@ pub(crate) async fn serve_connection<IO, S>(
         ending_streams: Cell::new(0),
         stopping: Stopping::default(),
         release_task: OnceCell::new(),
+        keeping_calls: Cell::new(0),
         waker: OnceCell::new(),
         client_eof: OnceCell::new(),
         is_released: Cell::new(false),

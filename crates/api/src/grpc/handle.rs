@@ -9,18 +9,30 @@ pub(crate) struct ConnectionHandle(pub(super) Rc<Shared>);
 
 impl ConnectionHandle {
     /// Asks the client to reconnect when `condition` completes. A connection keeps only its first condition.
-    pub(crate) fn release_when(&self, condition: impl Future<Output = ()> + 'static) {
+    ///
+    /// If a call [keeps](Self::keep) the connection at that moment, the condition is awaited again.
+    pub(crate) fn release_when(&self, condition: impl AsyncFn() + 'static) {
         self.0.release_task.get_or_init(|| {
             let shared = Rc::downgrade(&self.0);
             let task = tokio::task::spawn_local(async move {
-                condition.await;
-                if let Some(shared) = shared.upgrade() {
-                    shared.is_released.set(true);
-                    shared.wake();
+                loop {
+                    condition().await;
+                    let Some(shared) = shared.upgrade() else { return };
+
+                    if shared.keeping_calls.get() == 0 {
+                        shared.is_released.set(true);
+                        return shared.wake();
+                    }
                 }
             });
             task.abort_handle()
         });
+    }
+
+    /// Prevents [`Self::release_when`] from releasing the connection, until the result is dropped.
+    pub(crate) fn keep(&self) -> KeptConnection {
+        self.0.keeping_calls.set(self.0.keeping_calls.get() + 1);
+        KeptConnection(self.0.clone())
     }
 
     /// Waits until the connection starts to shut down.
@@ -37,6 +49,15 @@ impl ConnectionHandle {
     pub(crate) fn end_before_stop(&self) -> EndingStream {
         self.0.ending_streams.set(self.0.ending_streams.get() + 1);
         EndingStream(self.0.clone())
+    }
+}
+
+/// See [`ConnectionHandle::keep`].
+pub(crate) struct KeptConnection(Rc<Shared>);
+
+impl Drop for KeptConnection {
+    fn drop(&mut self) {
+        self.0.keeping_calls.set(self.0.keeping_calls.get() - 1);
     }
 }
 

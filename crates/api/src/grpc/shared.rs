@@ -40,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) is_released: Cell<bool>,
     /// The task that sets `is_released` when a condition is met.
     pub(crate) release_task: OnceCell<AbortHandle>,
+    /// The number of calls that prevent `release_task` from releasing the connection.
+    pub(crate) keeping_calls: Cell<usize>,
     /// Wakes the connection's task. Set only for HTTP/2.
     pub(crate) waker: OnceCell<Waker>,
     /// Set only for HTTP/1.

@@ -62,12 +62,6 @@ pub async fn identify<M: Member>(member: &M, token: &str) -> Result<Identity, Er
     })
 }
 
-/// Returns whether a simple token was issued by a Raft entry that this member has not applied.
-pub(super) fn is_token_ahead<M: Member>(member: &M, token: &str) -> bool {
-    matches!(member.shared().auth().tokens, Tokens::Simple(_))
-        && tokens::index_of(token).is_some_and(|index| index >= member.raft().applied_index)
-}
-
 /// Extends the life of the caller's simple token, if it is valid. This never waits for a leader.
 pub(super) fn touch_token<M: Member>(member: &M, context: &CallContext) {
     let auth = member.shared().auth();

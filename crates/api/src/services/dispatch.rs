@@ -214,7 +214,10 @@ impl<M: Member> EtcdService<M> {
         H: AsyncFnOnce(&Arc<M>, &CallContext, Req, ClientEof) -> Result<Res, Error> + 'static,
     {
         let eof = call.client_eof();
+        let connection = call.connection();
         self.waiting(call, id, async move |member: &Arc<M>, context: &CallContext, request: Req| {
+            // The `isolation` module explains why a waiter must not lose its connection.
+            let _kept = connection.keep();
             handler(member, context, request, eof).await.map_err(concurrency::as_client_error)
         });
     }
@@ -227,9 +230,11 @@ impl<M: Member> EtcdService<M> {
         let this = self.clone();
         let is_finite = matches!(call.path(), path::RANGE_STREAM | path::SNAPSHOT | path::BACKUP_READ);
         let in_flight = is_finite.then(|| call.connection().finish_before_stop());
+        let is_watch = call.path() == path::OBSERVE;
 
         call.server_stream(id, async move |request: Req, context, responses: &mut Responses| {
             let _in_flight = in_flight;
+            let _kept = (is_watch && !context.requires_leader()).then(|| responses.connection().keep());
             let member = &*this.member;
             let work = async {
                 admit(member, &context, ClientCall::Stream, || on_learner)?;
@@ -247,11 +252,13 @@ impl<M: Member> EtcdService<M> {
     {
         let (this, serves_data) = (self.clone(), quarantine::refuses(call.path()));
         let is_renewal = call.path() == path::LEASE_KEEP_ALIVE;
+        let is_watch = call.path() == path::WATCH;
         if serves_data {
             isolation::release_when_isolated(&*self.member, &call.connection());
         }
 
         call.bidi(id, async move |requests: Requests<Req>, context, responses: &mut Responses| {
+            let _kept = (is_watch && !context.requires_leader()).then(|| responses.connection().keep());
             let member = &*this.member;
             let work = async {
                 admit(member, &context, ClientCall::Stream, || false)?;
@@ -259,10 +266,7 @@ impl<M: Member> EtcdService<M> {
                     biased;
                     outcome = handler(member, &context, requests, responses) => outcome,
                     () = member.quarantined(), if serves_data => Err(quarantine::status().into()),
-                    // A watch stream moves itself, because it must first prepare its watchers.
-                    () = isolation::stream_should_move(member, &context), if is_renewal => {
-                        Err(isolation::stream_status(member).into())
-                    }
+                    status = isolation::end_of_renewals(member, &context), if is_renewal => Err(status.into()),
                 }
             };
             let outcome = with_leader(member, &context, work).await;

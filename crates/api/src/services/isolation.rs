@@ -8,19 +8,24 @@
 //! anything from a client, because a client might get no working replacement in a cluster without a quorum:
 //!
 //! - It releases each connection that has needed a leader, so that a load balancer can choose another member.
-//! - It ends the renewal streams of the known clients, and the watch streams that they can open again.
+//! - It ends the renewal streams of the known clients.
+//! - It refuses their writes with hardly any delay.
+//!
+//! Watches stay, as in etcd. A quiet watch could resume elsewhere only after a progress notification, which programs take for
+//! an event. So a connection is not released while it carries a waiting Lock or Campaign, or a watch or Observe that does not
+//! require a leader. Behind a load balancer, the client would renew its session on a new connection, while it waits on the old
+//! one. It would never learn that it has won a lock, and would block that lock for everybody.
 //!
 //! The member never knows whether a client has another endpoint. Every delay below is chosen so that a client with
 //! nowhere else to go keeps waiting for a quorum, and causes little work.
 //!
-//! **Source**: the retry rules of etcd's `client/v3/{retry,retry_interceptor,watch,lease}.go`.
+//! **Source**: the retry rules of etcd's `client/v3/{retry,retry_interceptor,lease}.go`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -36,7 +41,9 @@ const REASON: &str = "etcdserver: this member has no leader and cannot reach a q
 /// The delay before a refusal is short at first, when clients move, and grows with the age of the isolation.
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const AGE_DIVISOR: u32 = 8;
-/// Go's client makes 100 attempts at a call. With this limit, they last for more than five minutes.
+/// How often the known clients try a call.
+const CLIENT_ATTEMPTS: u32 = 100;
+/// With this limit, the attempts last for more than five minutes.
 const MAX_CALL_DELAY: Duration = Duration::from_secs(5);
 /// Clients open a stream again without a limit, and log in for each.
 const MAX_STREAM_DELAY: Duration = Duration::from_secs(2);
@@ -49,15 +56,6 @@ const DEADLINE_DIVISOR: u32 = 16;
 /// A call with more time than this would run out of attempts before its deadline. Unless the isolation is confirmed, it
 /// waits for a leader as in etcd, and Go's client repeats it after the request timeout.
 const MAX_UNCONFIRMED_TIME_LEFT: Duration = Duration::from_secs(60);
-
-/// A client that keeps resuming its watches on this member for this long has no other.
-const WATCH_MOVE_PERIOD: Duration = Duration::from_secs(5);
-
-/// A client that has no other member resumes its watches here within this time. Go's client waits up to 0.1 seconds.
-const WATCH_RETURN_TIME: Duration = Duration::from_secs(2);
-
-/// Clients resume one watcher per round trip. From 50 ms away, this many fit into [`WATCH_RETURN_TIME`].
-const MAX_MOVED_WATCHERS: usize = 32;
 
 /// Each waiting call lengthens the delay of later ones by this much, which limits refusals to 2,000 per second.
 const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
@@ -76,7 +74,6 @@ pub struct Isolation {
     is_isolated: AtomicBool,
     waiting: AtomicU32,
     refused: AtomicU64,
-    last_watch_move: Mutex<Option<Instant>>,
 }
 
 impl Isolation {
@@ -107,17 +104,6 @@ impl Isolation {
     /// Returns how many calls and streams were sent to other members.
     pub fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
-    }
-
-    /// Returns for how much longer a moved watch may still return to this member.
-    ///
-    /// The member must apply no compaction in that time. It could pass the revision from which the watch resumes, whereas a
-    /// watch that had stayed would get its events.
-    pub fn time_for_watches_to_return(&self) -> Duration {
-        match *self.last_watch_move.lock() {
-            Some(moved) => WATCH_RETURN_TIME.saturating_sub(moved.elapsed()),
-            None => Duration::ZERO,
-        }
     }
 
     /// Returns whether an error message tells the client to repeat its call. The duration of such a call is deliberate.
@@ -207,6 +193,8 @@ enum Kind {
     /// Clients repeat it after any `Unavailable`.
     Read,
     Login,
+    /// A Put, DeleteRange or Txn. etcd fails it after the request timeout, whatever its deadline.
+    Write,
     /// Clients repeat it only after [`NOT_PROCESSED`].
     Other,
 }
@@ -225,6 +213,7 @@ impl Kind {
             path::LEASE_LEASES => None,
             path::RANGE | path::LEASE_TIME_TO_LIVE => Some(Self::Read),
             path::AUTHENTICATE => Some(Self::Login),
+            path::PUT | path::DELETE_RANGE | path::TXN => Some(Self::Write),
             _ if SERVICES.iter().any(|service| method.starts_with(service)) => Some(Self::Other),
             _ => None,
         }
@@ -261,22 +250,32 @@ impl Redirect {
         access::touch_token(member, context);
 
         // The call is refused even if the isolation ends meanwhile, because its client may have canceled it.
-        let (max_delay, message) = match self.kind {
-            Kind::Read => (MAX_CALL_DELAY, REASON),
-            Kind::Login => (MAX_STREAM_DELAY, NOT_PROCESSED),
-            Kind::Other => (MAX_CALL_DELAY, NOT_PROCESSED),
+        let delay = match self.kind {
+            Kind::Write if isolation.is_confirmed() => write_delay(member.config().request_timeout),
+            Kind::Login => growing_delay(age, MAX_STREAM_DELAY),
+            Kind::Read | Kind::Write | Kind::Other => growing_delay(age, MAX_CALL_DELAY),
         };
-        isolation.pause(delay(age, time_left, max_delay)).await;
+        isolation.pause(within_deadline(delay, time_left)).await;
+
+        let message = if self.kind == Kind::Read { REASON } else { NOT_PROCESSED };
         Err(isolation.refuse(message))
     }
 }
 
-/// Returns how long a call or a stream waits before it is sent away.
-fn delay(age: Duration, time_left: Option<Duration>, max_delay: Duration) -> Duration {
-    let by_age = (age / AGE_DIVISOR).clamp(MIN_DELAY, max_delay);
+/// Returns the delay with which all attempts at a write last as long as its one attempt in etcd.
+fn write_delay(request_timeout: Duration) -> Duration {
+    request_timeout / CLIENT_ATTEMPTS
+}
+
+/// Returns the delay of any other call, or of a stream, in an isolation of this age.
+fn growing_delay(age: Duration, max_delay: Duration) -> Duration {
+    (age / AGE_DIVISOR).clamp(MIN_DELAY, max_delay)
+}
+
+fn within_deadline(delay: Duration, time_left: Option<Duration>) -> Duration {
     match time_left {
-        Some(time_left) => by_age.min(DEADLINE_MARGIN + time_left / DEADLINE_DIVISOR),
-        None => by_age,
+        Some(time_left) => delay.min(DEADLINE_MARGIN + time_left / DEADLINE_DIVISOR),
+        None => delay,
     }
 }
 
@@ -293,63 +292,19 @@ fn isolation_for<'a, M: Member>(member: &'a M, context: &CallContext) -> Option<
 pub(super) fn release_when_isolated<M: Member>(member: &M, connection: &ConnectionHandle) {
     let Some(isolation) = member.isolation().cloned() else { return };
     let period = member.config().election_timeout;
-    connection.release_when(async move { isolation.release_is_due(period).await });
+    connection.release_when(async move || isolation.release_is_due(period).await);
 }
 
-/// Like [`stream_should_move`], but never completes for a watch that its client might be unable to resume.
-///
-/// A client with an auth token needs a login or a token that is still valid. If this is its only member, it would have no
-/// watcher until the isolation ends, and then find its revision compacted. A token that this member has yet to learn of shows
-/// that the client reaches a quorum.
-pub(super) async fn watch_should_move<M: Member>(member: &M, context: &CallContext) {
-    loop {
-        stream_should_move(member, context).await;
-        if context.token().is_none_or(|token| access::is_token_ahead(member, token)) {
-            return;
-        }
-        member.isolation().expect("the member is isolated").isolated.ended().await;
-    }
-}
-
-/// The watchers of one stream.
-pub(super) struct Watchers {
-    pub count: usize,
-    /// Whether each continues where this member would have left it.
-    pub are_all_resumed: bool,
-}
-
-/// Decides whether a watch stream moves after [`watch_should_move`] has completed, and records the time if it does.
-pub(super) fn begin_watch_move<M: Member>(member: &M, context: &CallContext, watchers: Watchers) -> bool {
-    let isolation = member.isolation().expect("only an isolated member moves a watch");
-
-    // A watch with a token gets here only if its client has another member.
-    if context.token().is_none() {
-        let is_period_over = isolation.confirmed.age().is_none_or(|age| age > WATCH_MOVE_PERIOD);
-        let has_no_other_member = watchers.are_all_resumed && is_period_over;
-        if has_no_other_member || watchers.count > MAX_MOVED_WATCHERS {
-            return false;
-        }
-    }
-
-    *isolation.last_watch_move.lock() = Some(Instant::now());
-    true
-}
-
-/// Completes when a watch or renewal stream should move to another member. End it with [`stream_status`].
-pub(super) async fn stream_should_move<M: Member>(member: &M, context: &CallContext) {
+/// Completes when a renewal stream should move to another member, and returns the error with which it must end.
+pub(super) async fn end_of_renewals<M: Member>(member: &M, context: &CallContext) -> Status {
     let Some(isolation) = isolation_for(member, context) else { return std::future::pending().await };
     loop {
         let since = isolation.confirmed.begun().await;
-        isolation.pause(delay(since.elapsed(), None, MAX_STREAM_DELAY)).await;
+        isolation.pause(growing_delay(since.elapsed(), MAX_STREAM_DELAY)).await;
         if isolation.is_confirmed() {
-            return;
+            return isolation.refuse(REASON);
         }
     }
-}
-
-/// Returns the error with which a stream moves, and counts it.
-pub(super) fn stream_status<M: Member>(member: &M) -> Status {
-    member.isolation().expect("only an isolated member moves a stream").refuse(REASON)
 }
 
 #[cfg(test)]
@@ -361,27 +316,42 @@ mod tests {
     use super::*;
 
     /// Returns how long Go's client keeps trying a member that refuses every attempt, from the start of its isolation.
-    fn lifetime(deadline: Option<Duration>) -> Duration {
+    fn lifetime(deadline: Option<Duration>, delay: impl Fn(Duration) -> Duration) -> Duration {
         const CLIENT_BACKOFF: Duration = Duration::from_millis(25);
 
         let attempt = |age: Duration, _| {
             let time_left = deadline.map(|deadline| deadline.saturating_sub(age));
-            age + delay(age, time_left, MAX_CALL_DELAY) + CLIENT_BACKOFF
+            age + within_deadline(delay(age), time_left) + CLIENT_BACKOFF
         };
-        (0..100).fold(Duration::ZERO, attempt)
+        (0..CLIENT_ATTEMPTS).fold(Duration::ZERO, attempt)
     }
 
     #[test]
     fn a_client_with_one_endpoint_does_not_run_out_of_attempts() {
+        let delay = |age| growing_delay(age, MAX_CALL_DELAY);
         for seconds in 1..=300 {
             let deadline = Duration::from_secs(seconds);
             let percent = if deadline <= MAX_UNCONFIRMED_TIME_LEFT { 100 } else { 93 };
-            assert!(lifetime(Some(deadline)) >= deadline * percent / 100, "{deadline:?}");
+            assert!(lifetime(Some(deadline), delay) >= deadline * percent / 100, "{deadline:?}");
         }
-        assert!(lifetime(None) > Duration::from_secs(340));
+        assert!(lifetime(None, delay) > Duration::from_secs(340));
     }
 
-    /// A watch that moved at this moment had no watcher while the member caught up and applied a compaction.
+    #[test]
+    fn the_attempts_at_a_write_last_at_least_as_long_as_one_attempt_in_etcd() {
+        // With an election timeout of 25 seconds, the shorter delays near a deadline use up the last attempts.
+        for (seconds, percent) in [(5, 100), (7, 100), (15, 100), (55, 95)] {
+            let request_timeout = Duration::from_secs(seconds);
+            let delay = |_| write_delay(request_timeout);
+            assert!(lifetime(None, delay) >= request_timeout, "{request_timeout:?}");
+
+            for deadline in (1..=300).map(Duration::from_secs) {
+                let least = deadline.min(request_timeout) * percent / 100;
+                assert!(lifetime(Some(deadline), delay) >= least, "{request_timeout:?}, {deadline:?}");
+            }
+        }
+    }
+
     #[test]
     fn a_stream_that_wakes_at_the_end_of_an_isolation_finds_it_unconfirmed() {
         #[derive(Default)]
@@ -405,6 +375,16 @@ mod tests {
 
         probe.isolation.set(false);
         assert_eq!(probe.was_confirmed.get(), Some(&false));
+    }
+
+    #[test]
+    fn only_the_calls_that_etcd_fails_after_one_request_timeout_are_writes() {
+        for method in [path::PUT, path::DELETE_RANGE, path::TXN] {
+            assert_eq!(Kind::of(method), Some(Kind::Write), "{method}");
+        }
+        for method in [path::LOCK, path::LEASE_GRANT, path::COMPACT] {
+            assert_eq!(Kind::of(method), Some(Kind::Other), "{method}");
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! - While the client does not read, the service takes no responses from the hub. The hub's bounded queue for this
 //!   stream then fills up, and the hub suspends the stream's watchers.
 //! - The stream continues if the client closes its sending side. It ends when the client cancels the call.
-//! - An isolated or stopping member ends the stream of a client that is known to resume it. A quiet watcher first gets a
-//!   progress notification, because the revision of its last event may be compacted.
+//! - A stopping member ends the stream of a client that is known to resume it. An isolated member keeps every stream.
+//! - A watcher gets no response that it would not get from etcd. Many programs take any response for an event.
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/watch.go`.
 
@@ -26,7 +26,7 @@ use prost::Message;
 use proto::{etcdserverpb as pb, mvccpb};
 use types::KeyRange;
 
-use super::{access, isolation};
+use super::access;
 use crate::error::Error;
 use crate::grpc::{CallContext, Code, Hold, Kind, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
 use crate::member::{Headers, Member, WatchSent};
@@ -49,8 +49,6 @@ const HEAD_BYTES: usize = 64;
 const RESPONSES_AHEAD: usize = 4;
 /// The maximum number of requests that are handled before their responses are sent.
 const REQUESTS_PER_ROUND: usize = 256;
-/// The pause before a stopping member looks again whether a watcher has caught up.
-const CATCH_UP_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// The watch ID in the response to a rejected create request.
 const NO_WATCH: WatchId = -1;
 
@@ -76,31 +74,19 @@ pub async fn watch<M: Member>(
         checking: None,
         out,
         owner: None,
-        has_new_watcher: false,
     };
 
     let connection = responses.connection();
     let is_resumed = context.repeats_refused_calls();
     let _ending = is_resumed.then(|| connection.end_before_stop());
     let mut stopping = pin!(connection.stopping());
-    let mut should_move = pin!(isolation::watch_should_move(member, context));
 
     loop {
         tokio::select! {
             biased;
             () = &mut stopping, if is_resumed => {
-                while !session.prepare_resume(member.store().compacted_revision(), responses).await? {
-                    tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
-                }
+                session.send_ready(responses).await?;
                 return Err(Error::Stopped);
-            }
-            () = &mut should_move => {
-                let may_move = isolation::begin_watch_move(member, context, session.watchers());
-                // The other members may have compacted any revision meanwhile.
-                if may_move && session.prepare_resume(i64::MAX, responses).await? {
-                    return Err(isolation::stream_status(member).into());
-                }
-                should_move.set(isolation::watch_should_move(member, context));
             }
             work = session.next_work(responses) => work?,
         }
@@ -120,8 +106,6 @@ struct Session<'a, M> {
     out: Outbox,
     /// The client and the user, once a watch has been created.
     owner: Option<WatchOwner>,
-    /// Whether a watcher was created that does not continue where this member would have left it.
-    has_new_watcher: bool,
 }
 
 /// A create request and its pending permission check.
@@ -131,22 +115,6 @@ struct Checking<'a> {
 }
 
 impl<'a, M: Member> Session<'a, M> {
-    fn watchers(&self) -> isolation::Watchers {
-        isolation::Watchers { count: self.out.watchers.len(), are_all_resumed: !self.has_new_watcher }
-    }
-
-    /// Sends what the client needs to resume its watchers from a history that begins at `kept_from`. Returns false if
-    /// that is not possible yet.
-    async fn prepare_resume(&mut self, kept_from: i64, responses: &mut Responses) -> Result<bool, Error> {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        // Sending fails only if the stream has ended.
-        self.stream.prepare_resume(kept_from, move |is_prepared| _ = sender.send(is_prepared));
-        let is_prepared = receiver.await.map_err(|_| Error::Stopped)?;
-
-        self.send_ready(responses).await?;
-        Ok(is_prepared)
-    }
-
     /// Handles incoming requests until there may be something to send. Cancel-safe.
     async fn next_work(&mut self, responses: &mut Responses) -> Result<(), Error> {
         let mut handled = 0;
@@ -243,10 +211,6 @@ impl<'a, M: Member> Session<'a, M> {
             let owner = WatchOwner::of_current_call(peer.address, peer.common_name.as_deref());
             self.stream.set_label(self.owner.insert(owner).0.clone());
         }
-
-        // Older Go clients resume at the revision of a progress notification, and newer ones after it.
-        let revision = self.member.store().current_revision();
-        self.has_new_watcher |= !(revision..=revision + 1).contains(&request.start_revision);
 
         let hold =
             match Hold::new(self.member.bounds(), Kind::Watcher, request.key.len() + request.range_end.len())

@@ -54,14 +54,24 @@ fn isolate(fixture: &Fixture) {
 /// An open stream.
 struct Stream {
     incoming: Incoming,
-    outgoing: h2::SendStream<Bytes>,
+    _outgoing: h2::SendStream<Bytes>,
 }
 
 async fn open(fixture: &Fixture, head: http::request::Builder, message: &impl Message) -> Stream {
-    let mut sender = fixture.client().await.send.ready().await.unwrap();
+    open_on(&fixture.client().await, head, message).await
+}
+
+async fn open_on(client: &Client, head: http::request::Builder, message: &impl Message) -> Stream {
+    let mut sender = client.send.clone().ready().await.unwrap();
+    let is_one_request = head.uri_ref().unwrap().path() == path::OBSERVE;
     let (response, mut outgoing) = sender.send_request(head.body(()).unwrap(), false).unwrap();
-    outgoing.send_data(frame(message), false).unwrap();
-    Stream { incoming: Incoming::new(within(response).await.unwrap().into_body()), outgoing }
+    outgoing.send_data(frame(message), is_one_request).unwrap();
+    Stream { incoming: Incoming::new(within(response).await.unwrap().into_body()), _outgoing: outgoing }
+}
+
+fn create(key: &'static str, start_revision: i64) -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
+    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }
 
 async fn watch(
@@ -70,10 +80,7 @@ async fn watch(
     key: &'static str,
     start_revision: i64,
 ) -> Stream {
-    let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
-    let request =
-        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-    let mut stream = open(fixture, head, &request).await;
+    let mut stream = open(fixture, head, &create(key, start_revision)).await;
     assert!(stream.incoming.next::<pb::WatchResponse>().await.unwrap().created);
     stream
 }
@@ -148,31 +155,106 @@ async fn only_connections_that_needed_a_leader_are_released() {
 }
 
 #[tokio::test]
-async fn an_isolated_member_ends_the_streams_that_their_clients_resume() {
+async fn an_isolated_member_ends_renewal_streams_and_sends_nothing_to_watchers() {
     let fixture = start();
     write(&fixture, "quiet");
-    let quiet = watch(&fixture, from_go(path::WATCH), "quiet", 0).await;
-    let mut unknown = watch(&fixture, request(path::WATCH), "busy", 0).await;
-    let mut renewals =
-        open(&fixture, from_go(path::LEASE_KEEP_ALIVE), &pb::LeaseKeepAliveRequest { id: 1 }).await;
-    write(&fixture, "busy");
-    assert_eq!(unknown.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+    let from_now = watch(&fixture, from_go(path::WATCH), "quiet", 0).await;
+    let resumed = watch(&fixture, from_go(path::WATCH), "quiet", 3).await;
+    let unknown = watch(&fixture, request(path::WATCH), "quiet", 0).await;
+    write(&fixture, "other");
 
     isolate(&fixture);
-    let moved = (14, REASON.to_owned());
-    assert_eq!(rest(quiet).await, (vec![(3, 0)], moved.clone()));
-    assert!(renewals.incoming.next::<pb::LeaseKeepAliveResponse>().await.is_some());
-    assert!(renewals.incoming.next::<pb::LeaseKeepAliveResponse>().await.is_none());
-    assert_eq!(renewals.incoming.status().await, moved);
+    let late = watch(&fixture, from_go(path::WATCH), "quiet", 0).await;
+    for _ in 0..3 {
+        let mut renewals =
+            open(&fixture, from_go(path::LEASE_KEEP_ALIVE), &pb::LeaseKeepAliveRequest { id: 1 }).await;
+        while renewals.incoming.next::<pb::LeaseKeepAliveResponse>().await.is_some() {}
+        assert_eq!(renewals.incoming.status().await, (14, REASON.to_owned()));
+    }
 
-    // A client with one endpoint comes back. It gets the history, and no notification that it does not need.
-    let resumed = watch(&fixture, from_go(path::WATCH), "quiet", 4).await;
-    assert_eq!(rest(resumed).await, (vec![], moved.clone()));
-    let from_history = watch(&fixture, from_go(path::WATCH), "quiet", 1).await;
-    assert_eq!(rest(from_history).await, (vec![(3, 1), (3, 0)], moved));
+    write(&fixture, "quiet");
+    for mut stream in [from_now, resumed, unknown, late] {
+        assert_eq!(stream.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+    }
+}
 
-    write(&fixture, "busy");
-    assert_eq!(unknown.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+/// Returns whether an isolation makes the client use another connection for its next calls.
+async fn is_released(fixture: &Fixture, client: &Client) -> bool {
+    let reaches_member = async |client: &Client| {
+        client.try_call(request(path::STATUS), vec![frame(&pb::StatusRequest {})]).await.is_ok()
+    };
+
+    // The control began to need a leader later than `client`, so its release is due later.
+    let control = fixture.client().await;
+    assert_eq!(control.unary(path::PUT, &put("control")).await.code(), 0);
+    isolate(fixture);
+    WAIT.until("the control is released", async || !reaches_member(&control).await).await;
+
+    let is_released = !reaches_member(client).await;
+    fixture.member.isolation.set(false);
+    is_released
+}
+
+/// Behind a load balancer, a waiter renewed its session on a new connection, and never learned that it had won the lock.
+#[tokio::test]
+async fn a_connection_stays_while_it_carries_a_watch_that_requires_no_leader() {
+    let fixture = start();
+    let client = fixture.client().await;
+    let mut watching = open_on(&client, from_go(path::WATCH), &create("key", 0)).await;
+    assert!(watching.incoming.next::<pb::WatchResponse>().await.unwrap().created);
+    assert!(!is_released(&fixture, &client).await);
+
+    drop(watching);
+    WAIT.until("a later isolation releases it", async || is_released(&fixture, &client).await).await;
+}
+
+#[tokio::test]
+async fn a_connection_is_released_if_its_watch_requires_a_leader() {
+    let fixture = start();
+    let client = fixture.client().await;
+    let head = from_go(path::WATCH).header("hasleader", "true");
+    let mut watching = open_on(&client, head, &create("key", 0)).await;
+    assert!(watching.incoming.next::<pb::WatchResponse>().await.unwrap().created);
+
+    assert!(is_released(&fixture, &client).await);
+}
+
+#[tokio::test]
+async fn a_connection_stays_while_it_observes_an_election() {
+    let fixture = start();
+    let client = fixture.client().await;
+    assert_eq!(client.unary(path::PUT, &put("election/1")).await.code(), 0);
+    let election = proto::v3electionpb::LeaderRequest { name: "election".into() };
+    let mut observing = open_on(&client, from_go(path::OBSERVE), &election).await;
+    assert!(observing.incoming.next::<proto::v3electionpb::LeaderResponse>().await.is_some());
+
+    assert!(!is_released(&fixture, &client).await);
+}
+
+#[tokio::test]
+async fn a_connection_stays_while_it_waits_for_a_lock_or_in_a_campaign() {
+    let lock = proto::v3lockpb::LockRequest { name: "name".into(), lease: 7 };
+    let campaign =
+        proto::v3electionpb::CampaignRequest { name: "name".into(), lease: 7, ..Default::default() };
+
+    for (method, message) in [(path::LOCK, frame(&lock)), (path::CAMPAIGN, frame(&campaign))] {
+        let fixture = start();
+        let client = fixture.client().await;
+        let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
+        assert_eq!(client.unary(path::LEASE_GRANT, &grant).await.code(), 0);
+        write(&fixture, "name/holder");
+
+        let waiting = client.call(from_go(method), vec![message]);
+        let meanwhile = async {
+            WAIT.until("the waiter has a key", async || fixture.member.store().current_revision() == 3).await;
+            assert!(!is_released(&fixture, &client).await, "{method}");
+
+            let holder = pb::DeleteRangeRequest { key: "name/holder".into(), ..Default::default() };
+            assert_eq!(client.unary(path::DELETE_RANGE, &holder).await.code(), 0);
+        };
+        let (answer, ()) = tokio::join!(waiting, meanwhile);
+        assert_eq!(answer.code(), 0, "{method}");
+    }
 }
 
 /// Without a quorum, clients found no member behind their load balancer, or opened their streams on dead connections.
@@ -210,57 +292,8 @@ async fn a_call_that_could_run_out_of_attempts_is_refused_only_if_another_member
     }
 }
 
-/// A client with one endpoint kept losing its watcher, and could find its revision compacted when the cut ended.
 #[tokio::test]
-async fn a_watch_that_keeps_coming_back_stays_while_new_ones_move() {
-    let fixture = start();
-    isolate(&fixture);
-
-    let stays = async || {
-        let next = fixture.member.store().current_revision() + 1;
-        let mut resumed = watch(&fixture, from_go(path::WATCH), "key", next).await;
-        // Each of these moves takes as long as that of `resumed` would.
-        for _ in 0..3 {
-            let new = watch(&fixture, from_go(path::WATCH), "key", 0).await;
-            assert_eq!(rest(new).await.1, (14, REASON.to_owned()));
-        }
-
-        write(&fixture, "key");
-        resumed.incoming.next::<pb::WatchResponse>().await.is_some()
-    };
-    WAIT.until("a resumed watch stays", stays).await;
-}
-
-/// A distant client with one endpoint needed longer to resume its watchers than a compaction waits for them.
-#[tokio::test]
-async fn a_stream_with_many_watchers_stays() {
-    let fixture = start();
-    let create = pb::WatchCreateRequest { key: "other".into(), ..Default::default() };
-    let create =
-        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
-    let with_watchers = async |count: usize| {
-        let mut stream = watch(&fixture, from_go(path::WATCH), "key", 0).await;
-        for _ in 1..count {
-            stream.outgoing.send_data(frame(&create), false).unwrap();
-            assert!(stream.incoming.next::<pb::WatchResponse>().await.unwrap().created);
-        }
-        stream
-    };
-    let moving = with_watchers(32).await;
-    let mut staying = with_watchers(33).await;
-
-    isolate(&fixture);
-    assert_eq!(rest(moving).await.1, (14, REASON.to_owned()));
-    // This move begins after that of `staying` would have ended.
-    let later = watch(&fixture, from_go(path::WATCH), "key", 0).await;
-    assert_eq!(rest(later).await.1, (14, REASON.to_owned()));
-
-    write(&fixture, "key");
-    assert_eq!(staying.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
-}
-
-#[tokio::test]
-async fn a_stopping_member_notifies_only_the_watchers_whose_last_revision_is_compacted() {
+async fn a_stopping_member_ends_watches_without_a_progress_notification() {
     let fixture = start();
     let quiet = watch(&fixture, from_go(path::WATCH), "quiet", 0).await;
     let mut busy = watch(&fixture, from_go(path::WATCH), "busy", 0).await;
@@ -275,7 +308,7 @@ async fn a_stopping_member_notifies_only_the_watchers_whose_last_revision_is_com
         tokio::join!(fixture.serving.shutdown(Duration::from_secs(60)), rest(quiet), rest(busy));
 
     let stopped = (14, "etcdserver: server stopped".to_owned());
-    assert_eq!(quiet, (vec![(5, 0)], stopped.clone()));
+    assert_eq!(quiet, (vec![], stopped.clone()));
     assert_eq!(busy, (vec![], stopped));
 }
 
@@ -308,25 +341,6 @@ async fn log_in(fixture: &Fixture) -> String {
 
     let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
     call(fixture, request(path::AUTHENTICATE), &login).await.only::<pb::AuthenticateResponse>().token
-}
-
-/// A client with one endpoint could not log in to resume its watch, and found its revision compacted after the cut.
-#[tokio::test]
-async fn a_watch_with_a_token_moves_only_if_its_client_has_reached_a_quorum() {
-    let fixture = start();
-    let token = log_in(&fixture).await;
-    let mut staying = watch(&fixture, from_go(path::WATCH).header("token", &token), "key", 0).await;
-
-    *fixture.member.failure.lock() = Some(api::Error::Timeout);
-    isolate(&fixture);
-    let create = Some(pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest::default()));
-    let from_quorum = from_go(path::WATCH).header("token", "IssuedElsewhere.1000");
-    let answer = call(&fixture, from_quorum, &pb::WatchRequest { request_union: create }).await;
-    assert_eq!(status(&answer), (14, REASON.to_owned()));
-
-    *fixture.member.failure.lock() = None;
-    assert_eq!(call(&fixture, request(path::PUT).header("token", &token), &put("key")).await.code(), 0);
-    assert_eq!(staying.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
 }
 
 #[tokio::test]

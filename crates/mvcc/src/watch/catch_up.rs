@@ -294,9 +294,6 @@ impl HubWorker {
                 }
             }
             let Some(watcher) = self.watchers[at as usize].as_mut() else { continue };
-            if let Some(last) = positions.last() {
-                watcher.resume_revision = event(&window.revisions, *last).revision.main + 1;
-            }
             watcher.min_revision = next;
             if watcher.min_revision > self.revision {
                 watcher.state = State::Synced;

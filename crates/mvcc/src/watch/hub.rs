@@ -32,12 +32,6 @@ pub(crate) enum Command {
         stream: u64,
         revision: i64,
     },
-    /// See [`Stream::prepare_resume`].
-    PrepareResume {
-        stream: u64,
-        kept_from: i64,
-        done: Box<dyn FnOnce(bool) + Send>,
-    },
     Unregister(u64),
     /// Pass a sample of at most this many watchers to the function.
     Sample(usize, Box<dyn FnOnce(WatcherSample) + Send>),

@@ -250,15 +250,6 @@ impl Stream {
         self.hub.send(Command::Progress { stream: self.shared.number, revision }, 0);
     }
 
-    /// Prepares the end of the stream, for a client that will resume its watchers on a member whose history begins at
-    /// `kept_from`. Each watcher that would need an earlier revision gets an [`Outgoing::Progress`]. The worker then calls
-    /// `done`, with `false` if such a watcher is still catching up.
-    #[doc(hidden)]
-    pub fn prepare_resume(&self, kept_from: i64, done: impl FnOnce(bool) + Send + 'static) {
-        let command = Command::PrepareResume { stream: self.shared.number, kept_from, done: Box::new(done) };
-        self.hub.send(command, 0);
-    }
-
     /// Takes all queued responses, in order.
     pub fn take(&self) -> Vec<Outgoing> {
         let mut taken = Vec::new();

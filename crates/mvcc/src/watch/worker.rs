@@ -60,8 +60,6 @@ pub(crate) struct Watcher {
     start_revision: i64,
     /// The first revision that the watcher still needs.
     pub(crate) min_revision: i64,
-    /// The revision from which a client would resume the watcher, going by its events alone.
-    pub(crate) resume_revision: i64,
     pub(crate) state: State,
     /// Whether no attempt has been made yet to queue events for the watcher.
     pub(crate) is_new: bool,
@@ -328,9 +326,6 @@ impl HubWorker {
                     self.progress_requested.insert(stream);
                 }
             }
-            Command::PrepareResume { stream, kept_from, done } => {
-                done(self.prepare_resume(stream, kept_from))
-            }
             Command::Sample(most, done) => {
                 // The order of a hash map is unrelated to the watchers' keys and streams.
                 let watchers =
@@ -384,8 +379,6 @@ impl HubWorker {
             progress_notify: request.progress_notify,
             start_revision: request.start_revision,
             min_revision,
-            // Without a start revision, Go's client resumes from the revision that confirmed the watcher.
-            resume_revision: if request.start_revision > 0 { min_revision } else { min_revision - 1 },
             state,
             is_new: true,
             idle: true,
@@ -587,7 +580,6 @@ impl HubWorker {
         match watcher.stream.offer(watcher.slot, response, bytes) {
             Offer::Queued { wake } => {
                 watcher.idle = false;
-                watcher.resume_revision = revision + 1;
                 if wake {
                     self.wake.push(watcher.stream.clone());
                 }
@@ -691,31 +683,6 @@ impl HubWorker {
                 self.progress_requested.remove(&stream);
             }
         }
-    }
-
-    /// See [`Stream::prepare_resume`](super::Stream::prepare_resume).
-    fn prepare_resume(&mut self, stream: u64, kept_from: i64) -> bool {
-        let Some(entry) = self.streams.get(&stream) else { return false };
-        let kept_from = kept_from.min(self.revision + 1);
-
-        for at in &entry.watchers {
-            let Some(watcher) = self.watchers[*at as usize].as_mut() else { continue };
-            if watcher.state == State::Compacted || watcher.resume_revision >= kept_from {
-                continue;
-            }
-            if watcher.state != State::Synced {
-                return false;
-            }
-
-            let progress = Outgoing::Progress { id: watcher.id, revision: self.revision };
-            match watcher.stream.offer(watcher.slot, progress, 0) {
-                Offer::Full => return false,
-                Offer::Queued { wake: true } => self.wake.push(watcher.stream.clone()),
-                Offer::Queued { wake: false } | Offer::Gone => {}
-            }
-            watcher.resume_revision = self.revision + 1;
-        }
-        true
     }
 
     fn notify_progress(&mut self, now: Duration) {

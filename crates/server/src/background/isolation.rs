@@ -89,7 +89,7 @@ async fn follow_health(node: &Node, tls: &tls::Settings, lost: Instant) {
         isolation.confirm(is_another_healthy(node, connector.as_ref()).await);
         if isolation.is_confirmed() && !was_confirmed {
             log::info!(
-                "another member is healthy; moving connections, watches and lease renewals too",
+                "another member is healthy; moving connections and lease renewals too",
                 "local-member-id" => node.id()
             );
         }

@@ -10,7 +10,6 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use api::grpc::together;
-use api::services::Isolation;
 use apply::{Applied, ApplyError, FatalApplyError, FollowUp, Reply, RequestKind};
 use member::applying::{ApplyHooks, Applying, DueSnapshot};
 use member::durable_commit::is_urgent_for_database;
@@ -18,10 +17,9 @@ use member::{Leadership, RaftStatus};
 use mvcc::RevisionEvents;
 use parking_lot::Mutex;
 use peer::Transport;
-use prost::Message;
-use proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
+use proto::etcdserverpb::{AlarmMember, AlarmType};
 use proto::raftpb::ConfChange;
-use types::{Entry, EntryKind, LogPosition, MemberId, RequestId, Snapshot, Version};
+use types::{Entry, LogPosition, MemberId, RequestId, Snapshot, Version};
 
 use super::lanes::{Answer, Answers};
 use super::mailbox::{Receiver, Sender};
@@ -130,8 +128,6 @@ pub struct ServerHooks {
     pub tally: Tally,
     /// Passes applied entries to the continuous backup.
     pub(crate) tap: Option<Tap>,
-    /// Knows whether watches were sent to other members.
-    isolation: Arc<Isolation>,
 }
 
 /// The destinations of the apply thread's output.
@@ -143,7 +139,6 @@ pub(crate) struct Outputs {
     pub snapshots: Sender<DueSnapshot>,
     pub duties: tokio::sync::mpsc::UnboundedSender<TaskEvent>,
     pub tap: Option<Tap>,
-    pub isolation: Arc<Isolation>,
 }
 
 /// The times at which applying an entry began and ended.
@@ -168,7 +163,6 @@ impl ApplyThread {
             let mut machine = self.machine.lock();
             match work {
                 ApplyWork::Entries(entries) => {
-                    wait_for_moved_watches(&machine.around.isolation, &entries);
                     if let Err(error) = machine.apply(&entries) {
                         return machine.around.common.fatal.fail(&error);
                     }
@@ -194,19 +188,6 @@ impl ApplyThread {
             }
         }
     }
-}
-
-/// Delays a compaction while watches that were sent away may return, which is so only just after a network partition.
-fn wait_for_moved_watches(isolation: &Isolation, entries: &[Entry]) {
-    let time = isolation.time_for_watches_to_return();
-    if !time.is_zero() && entries.iter().any(is_compaction) {
-        std::thread::sleep(time);
-    }
-}
-
-fn is_compaction(entry: &Entry) -> bool {
-    entry.kind == EntryKind::Normal
-        && InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|request| request.compaction.is_some())
 }
 
 impl Machine {
@@ -411,8 +392,7 @@ impl ServerHooks {
         outputs: Outputs,
         transport: &Transport,
     ) -> Self {
-        let Outputs { watching, backend, compactions, compacted, snapshots, duties, tap, isolation } =
-            outputs;
+        let Outputs { watching, backend, compactions, compacted, snapshots, duties, tap } = outputs;
         let mut around = Self {
             member_id,
             server_version: options.bootstrap.compat.server_version(),
@@ -436,7 +416,6 @@ impl ServerHooks {
             timing: Timing::default(),
             tally: Tally::default(),
             tap,
-            isolation,
         };
         around.follow_members();
         around

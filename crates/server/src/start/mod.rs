@@ -363,7 +363,6 @@ fn assemble(
         snapshots: to_snapshots,
         duties: to_background,
         tap: shipper.as_ref().map(Shipper::tap),
-        isolation: node.parts().isolation.clone(),
     };
     let around =
         ServerHooks::new(&common, options, node.id(), parts.shared.clone(), outputs, &peers.transport);

@@ -2,7 +2,7 @@
 //!
 //! The tests of `api` cover which calls it refuses, and `tools/check-applications` what real applications notice.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use client::{Client, Options};
@@ -25,7 +25,7 @@ fn wait_for(member: &Member, metric: &str, value: f64) -> anyhow::Result<()> {
 }
 
 #[test]
-fn writes_and_watches_move_and_no_write_is_applied_twice() -> anyhow::Result<()> {
+fn writes_move_once_and_watches_get_only_their_events() -> anyhow::Result<()> {
     const WRITES: i64 = 12;
 
     let net = Net::start(1)?;
@@ -55,60 +55,25 @@ fn writes_and_watches_move_and_no_write_is_applied_twice() -> anyhow::Result<()>
             client.with_timeout(Duration::from_secs(20)).put("key", "value").await?;
         }
         ensure!(client.kv().get("key").await?.kvs[0].version == WRITES);
+        ensure!(cluster.members[leader].metric(REDIRECTED)? > 0.0);
 
+        net.heal();
         for mut watch in watches {
             let mut events = 0;
             while events < WRITES as usize {
                 let response = tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await?;
-                events += response.context("the watch has ended")??.events.len();
+                let response = response.context("the watch has ended")??;
+                ensure!(!response.events.is_empty(), "{response:?}");
+                events += response.events.len();
             }
         }
         anyhow::Ok(())
     })?;
-    ensure!(cluster.members[leader].metric(REDIRECTED)? > 0.0);
 
-    net.heal();
     wait_for(&cluster.members[leader], REDIRECTING, 0.0)?;
     let log = std::fs::read_to_string(cluster.members[leader].log_file())?;
     ensure!(log.contains("sending its clients to the other members"));
     Ok(())
-}
-
-/// A client with one endpoint has no watcher while its watch moves. The watch ended if the member caught up meanwhile.
-#[test]
-fn a_compaction_waits_for_moved_watches_to_return() -> anyhow::Result<()> {
-    const RETURN_TIME: Duration = Duration::from_secs(2);
-
-    let net = Net::start(1)?;
-    let cluster = Cluster::start_behind(&net, &[&subject(); 3], &[])?;
-    let leader = cluster.leader()?;
-    let follower = (leader + 1) % 3;
-    let member = &cluster.members[follower];
-    net.split(&[follower], &[leader, (leader + 2) % 3]);
-    eventually("a healthy member is found", || has_found_a_healthy_member(member))?;
-
-    block_on(async {
-        let quorum = Client::connect(Options::new([cluster.members[leader].client_url()])).await?;
-        let quorum = quorum.with_timeout(WAIT_TIMEOUT);
-        quorum.put("key", "first").await?;
-        let revision = quorum.put("key", "second").await?.header.context("no header")?.revision;
-        quorum.compact(revision).await?;
-
-        let client = Client::connect(Options::new([member.client_url()])).await?;
-        let watcher = client.watcher(false);
-        let before_the_move = Instant::now();
-        let mut watch =
-            watcher.watch_and_notify(pb::WatchCreateRequest { key: "key".into(), ..Default::default() });
-        while member.metric(REDIRECTED)? == 0.0 {
-            ensure!(before_the_move.elapsed() < WAIT_TIMEOUT, "the watch has not moved");
-            let _ = tokio::time::timeout(Duration::from_millis(10), watch.next()).await;
-        }
-
-        net.heal();
-        wait_for(member, "etcd_debugging_mvcc_compact_revision", revision as f64)?;
-        ensure!(before_the_move.elapsed() > RETURN_TIME);
-        anyhow::Ok(())
-    })
 }
 
 #[test]
