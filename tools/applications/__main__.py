@@ -8,13 +8,19 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from .report import describe, print_scenario
-from .scenarios import COVERING_SET, LISTED_DIFFERENCES, SCENARIOS, Scenario
+from .scenarios import COVERING_SET, LOSSES_AGAINST_ETCD, LOSSES_AGAINST_LAST_RELEASE, SCENARIOS, Scenario
 from .trial import Outcomes, TrialError, run_in_namespaces
 from .verdict import Difference, differences
 
 BUILD = "this build"
 PREVIOUS = "the last release"
 ETCD = "etcd"
+ACCEPTED_LOSSES = {PREVIOUS: LOSSES_AGAINST_LAST_RELEASE, ETCD: LOSSES_AGAINST_ETCD}
+
+
+def is_accepted(difference: Difference, reference: str) -> bool:
+    losses = ACCEPTED_LOSSES[reference]
+    return any(loss.covers(difference.event, difference.application, difference.measure) for loss in losses)
 
 
 @dataclass(frozen=True)
@@ -37,7 +43,7 @@ class Comparison:
 
         def unlisted(reference: str) -> list[Difference]:
             found = differences(scenario, trials[BUILD], trials[reference])
-            return [each for each in found if reference != ETCD or (each.event, each.measure) not in LISTED_DIFFERENCES]
+            return [each for each in found if not is_accepted(each, reference)]
 
         run_trial(BUILD)
         references = [product for product in self.products if product != BUILD]

@@ -24,6 +24,7 @@ class Program(StrEnum):
     GO_WATCHER = "Go watchers"
     GO_LOCKER = "Go lockers"
     GO_READER = "Go readers"
+    GO_WORKER = "Go workers"
     JSON_WATCHER = "JSON watchers"
     NODE = "Node.js services"
     PYTHON = "Python services"
@@ -35,6 +36,7 @@ GO_ROLES = {
     Program.GO_WATCHER: "watcher",
     Program.GO_LOCKER: "locker",
     Program.GO_READER: "reader",
+    Program.GO_WORKER: "worker",
     Program.JSON_WATCHER: "json-watcher",
 }
 
@@ -44,6 +46,7 @@ SIGNS = {
     Program.GO_WATCHER: (Kind.EVENT,),
     Program.GO_LOCKER: (Kind.CALL,),
     Program.GO_READER: (Kind.CALL, Kind.EVENT),
+    Program.GO_WORKER: (Kind.CALL,),
     Program.JSON_WATCHER: (Kind.EVENT,),
     Program.NODE: (Kind.CALL, Kind.EVENT),
     Program.PYTHON: (Kind.CALL, Kind.EVENT),

@@ -168,12 +168,16 @@ class Cluster:
         for member in self.members:
             member.wait_until_serving()
 
-    def cut_off(self, victims: Sequence[Member]) -> None:
-        """Drops the packets between each victim and its peers, and passes all others. Clients reach every member."""
+    def cut_off(self, victims: Sequence[Member], is_host_cut: bool = False) -> None:
+        """Drops the packets between each victim and its peers, and passes all others. Clients reach every member.
+
+        In a host cut, the members do not reach each other's client ports either.
+        """
         changes = ""
         for member in self.members:
             member.is_cut_off = member in victims
             changes += f"link set {member.name}-peers {'nomaster' if member.is_cut_off else 'master peers'}\n"
+            changes += f"link set {member.name}-clients type bridge_slave isolated {'on' if is_host_cut else 'off'}\n"
         run("ip -batch -", stdin=changes)
 
     def quorum(self) -> list[Member]:

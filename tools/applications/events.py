@@ -64,10 +64,18 @@ def restart_proxy(site: Site) -> None:
     proxy.start()
 
 
-def cut(site: Site, victims: list[Member], seconds: float = CUT_SECONDS) -> None:
-    site.cluster.cut_off(victims)
+def cut(site: Site, victims: list[Member], seconds: float = CUT_SECONDS, is_host_cut: bool = False) -> None:
+    site.cluster.cut_off(victims, is_host_cut)
     time.sleep(seconds)
     site.cluster.cut_off([])
+
+
+def cut_host(site: Site) -> None:
+    cut(site, [site.cluster.follower()], is_host_cut=True)
+
+
+def cut_for_two_minutes(site: Site) -> None:
+    cut(site, [site.cluster.follower()], seconds=120)
 
 
 def partition(seconds: int) -> Event:
@@ -129,6 +137,8 @@ FULL_RESTART = Event("all members stopped in turn, and started", restart_all)
 PROXY_RESTART = Event("grpc-proxy restarted", restart_proxy)
 FOLLOWER_CUT = Event("follower cut off", lambda site: cut(site, [site.cluster.follower()]), CUT_GRACE_SECONDS)
 LEADER_CUT = Event("leader cut off", lambda site: cut(site, [site.cluster.leader()]), CUT_GRACE_SECONDS)
+HOST_CUT = Event("follower's host cut off", cut_host, CUT_GRACE_SECONDS)
+LONG_CUT = Event("follower cut off for two minutes", cut_for_two_minutes, grace_seconds=60)
 DOUBLE_CRASH = Event(f"two members down for {CRASH_SECONDS} s", crash_two)
 BULK_IMPORT = Event("bulk import", import_in_bulk)
 FULL_QUOTA = Event("quota exceeded", exceed_quota)

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import pairwise
 
 
 class Kind(StrEnum):
@@ -15,6 +16,8 @@ class Kind(StrEnum):
     # The watcher has to list its key again.
     ENDED_WATCH = "ended watch"
     MISSED_EVENT = "missed event"
+    # Programs take such a response for an event, or crash when they read its first event.
+    UNREQUESTED_RESPONSE = "unrequested response"
     LOST_SESSION = "lost session"
     DEMOTION = "demotion"
 
@@ -33,10 +36,13 @@ class Observation:
 class Measure(StrEnum):
     FAILED_CALLS = "failed calls"
     SLOWEST_CALL = "slowest call, s"
+    # In this time, no call of any client has succeeded. For lockers, nobody has held the lock.
+    LONGEST_PAUSE = "longest pause, s"
     LATEST_EVENT = "latest event, s"
     LOST_SESSIONS = "lost sessions"
     ENDED_WATCHES = "ended watches"
     MISSED_EVENTS = "missed events"
+    UNREQUESTED_RESPONSES = "unrequested responses"
     DEMOTIONS = "demotions"
     # From the end of the event until the last client is served again.
     RECOVERY = "recovery, s"
@@ -47,6 +53,7 @@ LOSSES = {
     Measure.LOST_SESSIONS: Kind.LOST_SESSION,
     Measure.ENDED_WATCHES: Kind.ENDED_WATCH,
     Measure.MISSED_EVENTS: Kind.MISSED_EVENT,
+    Measure.UNREQUESTED_RESPONSES: Kind.UNREQUESTED_RESPONSE,
     Measure.DEMOTIONS: Kind.DEMOTION,
 }
 
@@ -88,6 +95,15 @@ def first_signs(observations: Iterable[Observation], expected: set[Sign], since:
     return seen
 
 
+def longest_pause(calls: list[Observation], timeline: Timeline) -> float:
+    if not calls:
+        return 0
+
+    successes = [each.ended for each in calls if each.kind == Kind.CALL]
+    during_event = sorted(time for time in successes if timeline.began < time < timeline.ended)
+    return max(later - earlier for earlier, later in pairwise([timeline.began, *during_event, timeline.ended]))
+
+
 def summarise(observations: list[Observation], expected: set[Sign], timeline: Timeline) -> Summary:
     judged = [each for each in observations if timeline.judged_from <= each.began < timeline.ended]
     successes = [each for each in judged if each.kind == Kind.CALL]
@@ -107,6 +123,7 @@ def summarise(observations: list[Observation], expected: set[Sign], timeline: Ti
     figures: dict[Measure, float] = {
         Measure.FAILED_CALLS: len(failures),
         Measure.SLOWEST_CALL: max([0, *waits]),
+        Measure.LONGEST_PAUSE: longest_pause(calls, timeline),
         Measure.LATEST_EVENT: max(delays, default=0),
         Measure.RECOVERY: recovered - timeline.ended,
         Measure.UNSERVED_CLIENTS: len(unserved),

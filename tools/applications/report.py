@@ -36,7 +36,7 @@ def describe(difference: Difference, reference: str) -> str:
     on_build = ", ".join(map(number, difference.build))
     on_reference = ", ".join(map(number, difference.reference))
     what = f"{difference.measure} with {difference.reason!r}" if difference.reason else difference.measure
-    where = f"{difference.event}: {difference.application}"
+    where = f"{difference.event}: {difference.application.name}"
     return f"{where}: {what}: {on_build} on this build, but {on_reference} on {reference}"
 
 

@@ -60,9 +60,18 @@ SECURE_APPLICATIONS = [
 ]
 TENANT_NEIGHBOURS = [GO_SERVICES[0], GO_LOCKERS, JSON_POLLERS, NODE_SERVICES, PYTHON_SERVICES, PATRONI]
 
+SHORT_CUTS = [events.FOLLOWER_CUT, events.LEADER_CUT, events.HOST_CUT]
+
 COVERING_SET = [
     Scenario("restarts", PLAIN_APPLICATIONS, [events.ROLLING_RESTART, events.FULL_RESTART]),
-    Scenario("cuts", PLAIN_APPLICATIONS, [events.FOLLOWER_CUT, events.LEADER_CUT, events.DOUBLE_CRASH]),
+    Scenario("cuts", PLAIN_APPLICATIONS, [*SHORT_CUTS, events.DOUBLE_CRASH]),
+    # A cut lasts for three TTLs. A locker on the cut-off member must not keep its session while it blocks the others.
+    Scenario(
+        "locks",
+        [replace(GO_LOCKERS, route=Route.HAPROXY, clients=6, session_ttl=events.CUT_SECONDS // 3)],
+        [events.FOLLOWER_CUT],
+    ),
+    Scenario("long-cut", [Application(Program.GO_WORKER, Route.DIRECT, clients=1, period=0.3)], [events.LONG_CUT]),
     Scenario(
         "secure",
         SECURE_APPLICATIONS,
@@ -111,8 +120,35 @@ SHORT = Scenario(
 
 SCENARIOS = {scenario.name: scenario for scenario in [*COVERING_SET, SHORT]}
 
-# The cases in which retcd may be worse than etcd, by event and measure. COMPAT.md must list each.
-LISTED_DIFFERENCES = {
+
+@dataclass(frozen=True)
+class AcceptedLoss:
+    """Figures in which this build may be worse than another product."""
+
+    events: list[Event]
+    measures: list[Measure]
+    routes: tuple[Route, ...] = tuple(Route)
+    programs: tuple[Program, ...] = tuple(Program)
+
+    def covers(self, event: str, application: Application, measure: Measure) -> bool:
+        is_affected = application.route in self.routes and application.program in self.programs
+        return is_affected and measure in self.measures and any(each.name == event for each in self.events)
+
+
+# COMPAT.md must list each of these.
+LOSSES_AGAINST_ETCD = [
     # Space recovery compacts history, and watchers that lag behind must list again.
-    (events.FULL_QUOTA.name, Measure.ENDED_WATCHES),
-}
+    AcceptedLoss([events.FULL_QUOTA], [Measure.ENDED_WATCHES]),
+]
+
+# The changelog must name each of these. Empty the list after a release.
+PORT_CUTS = [events.FOLLOWER_CUT, events.LEADER_CUT]
+LOSSES_AGAINST_LAST_RELEASE = [
+    # A watch that requires no leader stays silent on a cut-off member, and so does the watch of a waiting locker.
+    AcceptedLoss(PORT_CUTS, [Measure.LATEST_EVENT]),
+    AcceptedLoss(PORT_CUTS, [Measure.SLOWEST_CALL, Measure.LONGEST_PAUSE], programs=(Program.GO_LOCKER,)),
+    # Behind a TCP load balancer, such a watch keeps the client's connection on that member.
+    AcceptedLoss(PORT_CUTS, [Measure.FAILED_CALLS, Measure.SLOWEST_CALL, Measure.LOST_SESSIONS], (Route.HAPROXY,)),
+    # A quiet watch cannot resume if its last revision is compacted.
+    AcceptedLoss([events.ROLLING_RESTART], [Measure.ENDED_WATCHES]),
+]

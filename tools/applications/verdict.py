@@ -26,7 +26,7 @@ TOLERATED_SECONDS = 3
 @dataclass(frozen=True)
 class Difference:
     event: str
-    application: str
+    application: Application
     measure: Measure
     # The figure of each trial.
     build: list[float]
@@ -43,7 +43,7 @@ def differences(scenario: Scenario, build: list[Outcomes], reference: list[Outco
     for event, application, measure in product(scenario.events, scenario.applications, scenario.judged):
         on_build = [outcomes[event.name].summaries[application.name] for outcomes in build]
         on_reference = [outcomes[event.name].summaries[application.name] for outcomes in reference]
-        difference = partial(Difference, event.name, application.name, measure)
+        difference = partial(Difference, event.name, application, measure)
 
         limit = TOLERATED_RATIO * max(figures(on_reference, measure), default=0) + allowance(measure, application)
         if min(figures(on_build, measure)) > limit:
@@ -60,7 +60,7 @@ def figures(trials: list[Summary], measure: Measure) -> list[float]:
 
 def allowance(measure: Measure, application: Application) -> float:
     match measure:
-        case Measure.SLOWEST_CALL | Measure.LATEST_EVENT | Measure.RECOVERY:
+        case Measure.SLOWEST_CALL | Measure.LONGEST_PAUSE | Measure.LATEST_EVENT | Measure.RECOVERY:
             return TOLERATED_SECONDS
         case Measure.FAILED_CALLS:
             # Whether a client has a call in flight at the worst moment is a matter of chance.

@@ -62,6 +62,20 @@ func startReader(c client) {
 	}()
 }
 
+// startWorker starts a client that makes one put after another, without a deadline.
+func startWorker(c client) {
+	etcd := c.connect()
+	key := fmt.Sprint(settings.Prefix, c.number)
+
+	go func() {
+		for ; ; time.Sleep(seconds(settings.Period)) {
+			began := time.Now()
+			_, err := etcd.Put(context.Background(), key, "value")
+			c.reportCall(began, err)
+		}
+	}()
+}
+
 func (c client) connect() *clientv3.Client {
 	config := clientv3.Config{
 		Endpoints: c.endpoints,
@@ -90,6 +104,9 @@ func (c client) watch(etcd *clientv3.Client, key, kind string) {
 		var reason error
 		for response := range etcd.Watch(ctx, key, clientv3.WithRev(listed.Header.Revision+1)) {
 			reason = response.Err()
+			if reason == nil && len(response.Events) == 0 {
+				c.report("unrequested response", time.Now(), "it has neither events nor an error")
+			}
 			for _, event := range response.Events {
 				c.reportEvent(kind, event.Kv, version)
 				version = event.Kv.Version

@@ -34,6 +34,7 @@ var roles = map[string]func(client){
 	"watcher":      startWatcher,
 	"locker":       startLocker,
 	"reader":       startReader,
+	"worker":       startWorker,
 	"json-watcher": startJSONWatcher,
 }
 
