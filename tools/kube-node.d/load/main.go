@@ -122,6 +122,7 @@ func table(columns []column) {
 			})
 		}
 		cost("store: CPU s", "%.2f", func(u usage) float64 { return u.storeCPU })
+		cost("store: peak resident MiB", "%.0f", func(u usage) float64 { return u.storePeakKiB / 1024 })
 		cost("store: MiB written", "%.0f", func(u usage) float64 { return u.storeWritten / (1 << 20) })
 		cost("store: 1000 switches", "%.0f", func(u usage) float64 { return u.storeSwitches / 1000 })
 		cost("API server: CPU s", "%.2f", func(u usage) float64 { return u.serverCPU })

@@ -133,7 +133,7 @@ func get(url string) error {
 }
 
 // usage is what the two processes have used since they began.
-type usage struct{ storeCPU, storeWritten, storeSwitches, serverCPU float64 }
+type usage struct{ storeCPU, storeWritten, storeSwitches, storePeakKiB, serverCPU float64 }
 
 func (s *stack) usage() usage {
 	store, server := s.store.Process.Pid, s.server.Process.Pid
@@ -141,13 +141,14 @@ func (s *stack) usage() usage {
 		storeCPU:      processorSeconds(store),
 		storeWritten:  field(fmt.Sprintf("/proc/%d/io", store), "write_bytes:"),
 		storeSwitches: switches(store),
+		storePeakKiB:  field(fmt.Sprintf("/proc/%d/status", store), "VmHWM:"),
 		serverCPU:     processorSeconds(server),
 	}
 }
 
 func (u usage) since(earlier usage) usage {
 	return usage{u.storeCPU - earlier.storeCPU, u.storeWritten - earlier.storeWritten, u.storeSwitches - earlier.storeSwitches,
-		u.serverCPU - earlier.serverCPU}
+		u.storePeakKiB, u.serverCPU - earlier.serverCPU}
 }
 
 // processorSeconds reads user and system time, the 14th and 15th value; the second one can hold blanks.
