@@ -12,7 +12,7 @@ from threading import Thread
 from . import patroni
 from .cluster import CERTIFICATE, PASSWORD, USER
 from .observations import Kind, Observation, Sign, first_signs
-from .processes import Command
+from .processes import SCRATCH, Command
 from .routes import Route, Routes
 
 SOURCES = Path(__file__).parent
@@ -29,6 +29,7 @@ class Program(StrEnum):
     NODE = "Node.js services"
     PYTHON = "Python services"
     PATRONI = "Patroni"
+    KUBERNETES = "Kubernetes"
 
 
 GO_ROLES = {
@@ -42,15 +43,16 @@ GO_ROLES = {
 
 # What each client of a program keeps observing while it is served.
 SIGNS = {
-    Program.GO_SERVICE: (Kind.CALL, Kind.EVENT, Kind.QUIET_EVENT),
+    Program.GO_SERVICE: (Kind.CALL, Kind.EVENT, Kind.QUIET_EVENT, Kind.HELD_SESSION),
     Program.GO_WATCHER: (Kind.EVENT,),
     Program.GO_LOCKER: (Kind.CALL,),
     Program.GO_READER: (Kind.CALL, Kind.EVENT),
     Program.GO_WORKER: (Kind.CALL,),
     Program.JSON_WATCHER: (Kind.EVENT,),
     Program.NODE: (Kind.CALL, Kind.EVENT),
-    Program.PYTHON: (Kind.CALL, Kind.EVENT),
+    Program.PYTHON: (Kind.CALL, Kind.EVENT, Kind.HELD_SESSION),
     Program.PATRONI: (Kind.CALL,),
+    Program.KUBERNETES: (Kind.CALL, Kind.EVENT, Kind.RENEWED_LEADERSHIP),
 }
 
 
@@ -131,6 +133,9 @@ def command(application: Application, routes: Routes, cache: Path) -> Command:
         case Program.PATRONI:
             assert application.clients == 1
             return patroni.command(endpoints[0], is_secure, cache)
+        case Program.KUBERNETES:
+            assert not is_secure
+            return [cache / "k8s/application", cache / "k8s", SCRATCH, json.dumps(settings)]
         case Program.NODE:
             return ["node", SOURCES / "service.js", json.dumps(settings)]
         case Program.PYTHON:

@@ -19,6 +19,7 @@ CUT_SECONDS = 25
 # gRPC clients try to reconnect after about 16 and 26 seconds. An outage that ends near either gives erratic results.
 CRASH_SECONDS = 18
 QUOTA_MIB = 64
+STALL_SECONDS = 20
 
 
 @dataclass(frozen=True)
@@ -92,6 +93,37 @@ def crash_two(site: Site) -> None:
         member.start()
 
 
+def kill_leader(site: Site) -> None:
+    victim = site.cluster.leader()
+    victim.stop(SIGKILL)
+    time.sleep(PAUSE_SECONDS)
+    victim.start()
+    victim.wait_until_serving()
+
+
+def stall_leader(site: Site) -> None:
+    """strace holds up every fsync of the leader until strace itself is stopped."""
+    process = site.cluster.leader().process
+    assert process
+    calls = "fsync,fdatasync"
+    tracing = ["strace", "--follow-forks", f"--attach={process.pid}", f"--trace={calls}", "--signal=none"]
+    delay = f"--inject={calls}:delay_enter={TIMEOUT}s"
+
+    with subprocess.Popen([*tracing, delay], stderr=subprocess.PIPE, text=True) as tracer:
+        time.sleep(STALL_SECONDS)
+        tracer.terminate()
+        _, output = tracer.communicate(timeout=TIMEOUT)
+    if "sync(" not in output:
+        raise RuntimeError(f"no fsync was stalled: {output}")
+
+
+def defragment_in_turn(site: Site) -> None:
+    import_in_bulk(site)
+    for member in site.cluster.members:
+        member.call("maintenance/defragment")
+        time.sleep(PAUSE_SECONDS)
+
+
 def import_in_bulk(site: Site) -> None:
     run_tenant(site, writers=4, writes=40, value_kib=256, period=0.2)
 
@@ -140,6 +172,9 @@ LEADER_CUT = Event("leader cut off", lambda site: cut(site, [site.cluster.leader
 HOST_CUT = Event("follower's host cut off", cut_host, CUT_GRACE_SECONDS)
 LONG_CUT = Event("follower cut off for two minutes", cut_for_two_minutes, grace_seconds=60)
 DOUBLE_CRASH = Event(f"two members down for {CRASH_SECONDS} s", crash_two)
+LEADER_KILL = Event("leader killed and restarted", kill_leader)
+LEADER_STALL = Event(f"leader's disk stalled for {STALL_SECONDS} s", stall_leader)
+DEFRAGMENTATION = Event("bulk import and defragmentation", defragment_in_turn)
 BULK_IMPORT = Event("bulk import", import_in_bulk)
 FULL_QUOTA = Event("quota exceeded", exceed_quota)
 LARGE_WRITES = Event("burst of large writes", write_at_once)

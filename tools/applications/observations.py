@@ -18,8 +18,12 @@ class Kind(StrEnum):
     MISSED_EVENT = "missed event"
     # Programs take such a response for an event, or crash when they read its first event.
     UNREQUESTED_RESPONSE = "unrequested response"
+    # Without this sign, the next event could begin before a client has replaced its lost session.
+    HELD_SESSION = "held session"
     LOST_SESSION = "lost session"
+    # Patroni has demoted its primary, or a kube-scheduler has lost its leadership.
     DEMOTION = "demotion"
+    RENEWED_LEADERSHIP = "renewed leadership"
 
 
 @dataclass(frozen=True)

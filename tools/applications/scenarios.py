@@ -61,6 +61,14 @@ SECURE_APPLICATIONS = [
 TENANT_NEIGHBOURS = [GO_SERVICES[0], GO_LOCKERS, JSON_POLLERS, NODE_SERVICES, PYTHON_SERVICES, PATRONI]
 
 SHORT_CUTS = [events.FOLLOWER_CUT, events.LEADER_CUT, events.HOST_CUT]
+KUBERNETES = Application(Program.KUBERNETES, Route.DIRECT, clients=3, period=0.5)
+KUBERNETES_EVENTS = [
+    events.LEADER_KILL,
+    events.LEADER_CUT,
+    events.LEADER_STALL,
+    events.DEFRAGMENTATION,
+    events.ROLLING_RESTART,
+]
 
 COVERING_SET = [
     Scenario("restarts", PLAIN_APPLICATIONS, [events.ROLLING_RESTART, events.FULL_RESTART]),
@@ -100,6 +108,9 @@ COVERING_SET = [
         [events.LARGE_WRITES],
         variables=("ETCD_MEMORY_LIMIT=128MiB", "GOMEMLIMIT=128MiB"),
     ),
+    Scenario("kubernetes", [KUBERNETES], KUBERNETES_EVENTS),
+    # Each API server knows only the member on its own node.
+    Scenario("kubeadm", [replace(KUBERNETES, route=Route.SINGLE)], KUBERNETES_EVENTS),
     Scenario(
         "outage",
         [GO_READERS],
@@ -149,6 +160,8 @@ LOSSES_AGAINST_LAST_RELEASE = [
     AcceptedLoss(PORT_CUTS, [Measure.SLOWEST_CALL, Measure.LONGEST_PAUSE], programs=(Program.GO_LOCKER,)),
     # Behind a TCP load balancer, such a watch keeps the client's connection on that member.
     AcceptedLoss(PORT_CUTS, [Measure.FAILED_CALLS, Measure.SLOWEST_CALL, Measure.LOST_SESSIONS], (Route.HAPROXY,)),
+    # A write through a single endpoint fails as early as on etcd.
+    AcceptedLoss(PORT_CUTS, [Measure.FAILED_CALLS], (Route.SINGLE,), (Program.KUBERNETES,)),
     # A quiet watch cannot resume if its last revision is compacted.
     AcceptedLoss([events.ROLLING_RESTART], [Measure.ENDED_WATCHES]),
 ]

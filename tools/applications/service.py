@@ -75,6 +75,7 @@ class Service:
             try:
                 if renewal := await self.with_timeout(lease.refresh()):
                     expiry = time.time() + renewal.TTL
+                    self.report("held session", time.time())
             except (aetcd.ClientError, TimeoutError) as error:
                 print(repr(error), file=sys.stderr)
         self.report("lost session", time.time())

@@ -1,5 +1,5 @@
 // What `tools/kube-node build` compiles: the load of `tools/check-apiserver`, and simulated nodes and members for `operator/check`.
-// `tools/check-accidents` compiles the informer.
+// `tools/check-accidents` compiles the informer, and `tools/check-applications` the application.
 module retcd.io/kube-node
 
 go 1.26.0

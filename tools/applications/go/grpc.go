@@ -19,7 +19,7 @@ func startService(c client) {
 
 	go c.watch(etcd, "busy", "event")
 	go c.watch(etcd, "quiet", "quiet event")
-	go c.inSessions(etcd, newSession(etcd), func(session *concurrency.Session) { <-session.Done() })
+	go c.inSessions(etcd, newSession(etcd), c.holdSession)
 
 	go func() {
 		// The calls run in the background, so that a slow one does not hide the next.
@@ -127,6 +127,17 @@ func (c client) inSessions(etcd *clientv3.Client, first *concurrency.Session, wo
 	for session := first; ; session = newSession(etcd) {
 		work(session)
 		c.report("lost session", time.Now(), "")
+	}
+}
+
+func (c client) holdSession(session *concurrency.Session) {
+	for {
+		select {
+		case <-session.Done():
+			return
+		case now := <-time.After(time.Second):
+			c.report("held session", now, "")
+		}
 	}
 }
 
