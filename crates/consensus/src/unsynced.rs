@@ -3,6 +3,10 @@
 //! The `raft` crate's own `persisted` index is not enough to decide what a crash would leave in the WAL. It advances
 //! when a write completes whose last entry matches the Raft log, even if a later pending write overwrites that entry
 //! and a third one restores it. [`UnsyncedWrites::untouched_until`] takes every pending write into account.
+//!
+//! `--max-unsynced-bytes` is not an exact bound on memory, because the member also holds the applied changes. A
+//! follower whose WAL is behind but not stalled takes up to 512 more messages of 1 MiB, or fewer under a memory
+//! limit. A leader accepts entries until it has transferred leadership.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,6 @@
 //! The endpoints that the console uses: those from the command line, or other members' while none of those serves.
+//!
+//! The console never switches from TLS to a URL without TLS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -3,6 +3,10 @@
 //! Any other thread may hang while it holds a lock. So the report has its own thread, and bypasses the server log and the
 //! standard library's lock on standard error. The parts that are most likely to succeed come first, and a timer ends the
 //! process if one of them blocks.
+//!
+//! The report has each thread's state and wait channel, then the member's Raft state, and then the stacks of the
+//! threads that respond. Threads and stacks exist only on Linux. A thread in a disk call has no stack, and no thread
+//! has one while a CPU profile runs.
 
 use std::fs::{self, File};
 use std::io::Write as _;

@@ -2,6 +2,9 @@
 //!
 //! The prefix of a gRPC message announces its size, so a large request waits for its permit before the rest of it is
 //! read. Its flow-control window is then widened, so that the client sends the rest without further round trips.
+//!
+//! A message that is already in memory cannot wait: a small compressed request that expands, or a response that was
+//! built without a permit. It fails while one and a half times the budget is in use.
 
 use std::future::poll_fn;
 use std::sync::Arc;

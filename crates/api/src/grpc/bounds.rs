@@ -2,6 +2,9 @@
 //!
 //! Waiting does not free any of this, so it is not part of the [`Budget`](super::Budget). Each [`Kind`] may take a quarter of
 //! the memory limit, and a client that leaks one kind does not keep the others from being served.
+//!
+//! A refusal has the code `ResourceExhausted`. A watch is cancelled with that reason, and a connection is closed. A
+//! stream of the Go or Rust client gets `Unavailable` instead, so that the client tries another member.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,4 +1,10 @@
 //! Takes memory back from clients that have stopped sending or reading.
+//!
+//! Socket buffers can make a slow reader look like one that pauses. A client that freezes with many large requests
+//! queued delays other large requests by one pause for each, until keepalive closes its connection.
+//!
+//! A call that is given up fails with `Unavailable`. A JSON response that has started is cut off instead. A write
+//! whose response is cut off has taken effect, and Go clients report `Internal`.
 
 use std::pin::pin;
 use std::sync::Arc;

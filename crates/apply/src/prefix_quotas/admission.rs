@@ -11,6 +11,10 @@
 //! at most W in flight, a limit is exceeded by at most (M - 1) * min(W, limit). Three cases are outside this bound: a
 //! write that commits after its client has stopped waiting, an update whose key is deleted or shrunk while it is in
 //! flight, and a write that is admitted before the member has loaded the rule and counted the existing keys.
+//!
+//! A transaction is charged for its more expensive branch, and its deletions make no space for its puts. Updates may
+//! exceed a limit on bytes by the *slack*. Deleting or shrinking keys gives slack back, and a changed rule or a
+//! restart renews it. Rule keys are never counted or refused, so no rule can prevent a change of the rules.
 
 use std::collections::hash_map::Entry;
 use std::fmt;

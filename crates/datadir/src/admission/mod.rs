@@ -10,6 +10,9 @@
 //! The question is asked twice. [`check`] asks before the directory is opened, so that its refusal changes no file. It does
 //! not wait for peers that are down. The member then starts, and drops all Raft messages until [`await_peers`] returns.
 //! Its Raft log does not change meanwhile, so the next start repeats the decision.
+//!
+//! A member that the second question refuses has opened its directory, and may have purged old WAL files on a nearly
+//! full volume.
 
 mod decision;
 mod directory;

@@ -1,5 +1,16 @@
 //! Builds a [`Cluster`] from observations. etcd and retcd before 0.5.0 have no report, so this module fills one in from
-//! their status and metrics. `docs/reference/member-state.md` lists these fallbacks.
+//! their status and metrics.
+//!
+//! | Fact | Source without a report |
+//! |---|---|
+//! | Health | A linearizable read, which fails if the WAL is stalled. etcd is assumed to have no damage. |
+//! | Links | `/metrics`, or the report of the member at the other end. A read shows the link to the leader. |
+//! | Start time, which dates a comparison of the data | `/metrics`. Without it, a restart is not noticed. |
+//! | Free disk space, and deleted files | Not checked. |
+//! | A stall of only the database | Not noticed until reads fail. |
+//!
+//! With `--listen-client-http-urls`, the advertised URL has no `/metrics`. If no login is possible, `/readyz` and
+//! `/health` can show that the cluster accepts writes, but not that a member is healthy.
 
 use client::Encryption;
 use client::proto::retcdpb::member_report::{self, CatchUp, Comparison, Links, Rollback};

@@ -1,4 +1,9 @@
 //! Decides whether an action on one member is safe.
+//!
+//! A retcd member gives its facts through `retcdpb.State/Report`, also without a quorum and while it is stalled or
+//! quarantined. If a stop causes an election, all links between the other voters must be known. `--allow-downtime`
+//! does not apply to a replacement. A NOSPACE alarm does not prevent a restart, which may be needed to raise the
+//! quota.
 
 use serde::Serialize;
 use types::quorum;

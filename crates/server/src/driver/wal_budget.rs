@@ -1,6 +1,9 @@
 //! How much of the WAL may be kept beyond `--max-wals`.
 //!
 //! Lagging followers and the backup archive share this budget: each needs the newest part of the same files.
+//!
+//! The budget is at most half of the disk space that is free after a reserve and a copy of the database. A separate
+//! WAL disk needs no space for that copy.
 
 use std::cell::Cell;
 use std::os::unix::fs::MetadataExt as _;

@@ -17,6 +17,10 @@
 //!
 //! A wrong limit never stops a member. A value that cannot be parsed is ignored, and one below [`MIN_LIMIT_BYTES`] is
 //! raised to that.
+//!
+//! A member needs more address space than etcd: about 2 GiB on two cores, plus two maps of the database while the
+//! file grows or is replaced. A map has the file's size, rounded up to a power of two below 1 GiB, and to whole GiB
+//! above. A member that cannot map its file exits, and loses no data.
 
 pub(crate) mod cgroup;
 mod shares;
