@@ -42,7 +42,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.server_id }} holds different data from a quorum of members; replace it"
+          summary: "{{ $labels.job }}: member {{ $labels.server_id }} holds different data from a quorum of members; choose which data to keep before you replace any member"
       - alert: EtcdMemberDamaged
         expr: max by (job, instance) (retcd_backend_damaged_pages{job=~".*etcd.*"} + retcd_wal_damaged_segments{job=~".*etcd.*"} + retcd_member_quarantined{job=~".*etcd.*"}) > 0
         for: 5m
