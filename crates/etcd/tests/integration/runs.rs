@@ -550,7 +550,8 @@ fn flood(output: fs::File) -> Run {
     let mut run = Run::start_with(output, dir, "log", &[], &args);
     run.wait_until("it listens", |run| UnixStream::connect(run.path("c:0")).is_ok());
     for number in 0..50 {
-        let body = format!(r#"{{"name":"{number}{}"}}"#, "x".repeat(20_000));
+        // Each of these characters takes six bytes in the log.
+        let body = format!(r#"{{"name":"{number}{}"}}"#, r"\u0001".repeat(3500));
         let mut stream = UnixStream::connect(run.path("c:0")).expect("the socket");
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a limit");
         let head = "POST /v3/auth/role/add HTTP/1.1\r\nHost: localhost\r\nConnection: close";

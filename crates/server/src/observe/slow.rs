@@ -22,6 +22,8 @@ use crate::metrics::Metrics;
 
 const SLOW: &str = "apply request took too long";
 const FAILED: &str = "failed to apply request";
+/// The limit for the text of a request, whose keys may have a megabyte.
+const MAX_REQUEST_BYTES: usize = 1024;
 
 /// An applied entry with its result and duration.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +72,7 @@ impl AppliedEntry<'_> {
             write_slow(record, self.took, limit, "", &request, &response, error.clone());
         }
         if let Some(record) = failed {
+            let request = log::cut(&request, MAX_REQUEST_BYTES);
             let mut fields: Vec<Field<'_>> =
                 vec![("took", self.took.into()), ("request", request.into()), ("response", response.into())];
             fields.extend(error.map(|error| ("error", error.into())));
@@ -91,7 +94,7 @@ fn write_slow(
         ("took", took.into()),
         ("expected-duration", limit.into()),
         ("prefix", prefix.into()),
-        ("request", request.into()),
+        ("request", log::cut(request, MAX_REQUEST_BYTES).into()),
         ("response", response.into()),
     ];
     fields.extend(error.map(|error| ("error", error.into())));
@@ -267,7 +270,7 @@ pub fn report_call(call: &Ended<'_>, level: Level) {
             ("request size", stats.request_size.into()),
             ("response count", stats.response_count.into()),
             ("response size", stats.response_size.into()),
-            ("request content", stats.content.into()),
+            ("request content", log::cut(&stats.content, MAX_REQUEST_BYTES).into()),
         ],
     );
 }
@@ -316,7 +319,7 @@ pub fn report_trace(call: &Ended<'_>) {
 fn operation(call: &Ended<'_>) -> Option<(&'static str, Vec<(&'static str, String)>)> {
     let request = call.request?.clone();
     let reply = call.reply.as_ref().map(SentReply::buf);
-    let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let lossy = |bytes: &[u8]| log::cut(&String::from_utf8_lossy(bytes), MAX_REQUEST_BYTES).into_owned();
     let mut fields = Vec::new();
     let header = |fields: &mut Vec<_>, header: Option<pb::ResponseHeader>| {
         let revision = header.map(|header| header.revision.to_string());

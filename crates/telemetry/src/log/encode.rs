@@ -159,7 +159,25 @@ fn write_caller(out: &mut String, caller: Caller<'_>) {
 }
 
 pub(super) fn write_text(out: &mut String, text: &str) {
-    write_json_string(text, Escapes::Log, |piece| out.push_str(piece));
+    write_json_string(text, Escapes::Log, |piece| {
+        if !piece.contains(alters_display) {
+            return out.push_str(piece);
+        }
+
+        for letter in piece.chars() {
+            if alters_display(letter) {
+                let _ = write!(out, "\\u{:04x}", u32::from(letter));
+            } else {
+                out.push(letter);
+            }
+        }
+    });
+}
+
+/// Returns whether a terminal or a log viewer may take a character for a command, a line break or a change of the writing
+/// direction. JSON allows some of these unescaped.
+pub(super) fn alters_display(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 pub(super) fn write_value(out: &mut String, value: &Value<'_>, space: &str) {

@@ -11,7 +11,7 @@
 //!
 //! Each process has one logger. Until [`configure`] is called, it writes JSON to stderr at level info. The level can be
 //! changed at any time with [`set_level`], and checking it costs one relaxed atomic load. Each record is formatted in a
-//! thread-local buffer and then written as a whole line under a mutex.
+//! thread-local buffer and then written as a whole line under a mutex. Fields of more than 4 KiB are cut.
 //!
 //! After [`prefer_plain`] has been called, terminals receive a human-readable format. Other outputs are not affected.
 //!
@@ -21,6 +21,7 @@
 //! Source: the behaviour of etcd 3.7 `client/pkg/logutil` and zap 1.27.
 
 mod capture;
+mod cut;
 mod encode;
 mod events;
 mod file_url;
@@ -49,6 +50,8 @@ use sampler::Sampler;
 use sink::Sink;
 
 pub use capture::{Capture, Captured};
+#[doc(hidden)]
+pub use cut::cut;
 pub use encode::Format;
 #[doc(hidden)]
 pub use file_url::path_of as output_path;
@@ -340,6 +343,15 @@ impl Admitted {
     }
 }
 
+/// Writes a record that sampling must not drop. The caller limits how often it does so.
+#[doc(hidden)]
+#[track_caller]
+pub fn unsampled(level: Level, msg: &'static str, fields: &[Field<'_>]) {
+    if wanted(level) {
+        Admitted { level, msg, time: Timestamp::now() }.write(fields);
+    }
+}
+
 fn is_admitted(level: Level, msg: &str, time: Timestamp) -> bool {
     let nanos = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
     global().load().sampler.admits(level, msg, nanos)
@@ -353,6 +365,10 @@ fn write(level: Level, logger: &str, caller: Caller<'_>, msg: &str, fields: &[Fi
 }
 
 fn write_admitted(record: &Record<'_>) {
+    let msg = cut(record.msg, cut::MAX_FIELD_BYTES);
+    let fields = cut::bounded_fields(record);
+    let record = &Record { msg: &msg, fields: &fields, ..*record };
+
     if to_tracing::is_enabled() {
         return to_tracing::emit(record);
     }

@@ -1,13 +1,13 @@
 //! The human-readable log format for terminals.
 //!
 //! A line has the time of day, the level (for warnings and above), the message, and the fields as `name=value`. The
-//! source location is omitted. Nothing is truncated, because a container's terminal is often its only log.
+//! source location is omitted. No field is left out, because a container's terminal is often its only log.
 
 use std::fmt::Write as _;
 
 use jiff::tz::TimeZone;
 
-use super::encode::{Record, write_text, write_value};
+use super::encode::{Record, alters_display, write_text, write_value};
 use super::{Level, Value};
 
 const RED: &str = "\x1b[31m";
@@ -38,7 +38,7 @@ pub(super) fn write_record(out: &mut String, record: &Record<'_>, zone: &TimeZon
 fn write_plainly(out: &mut String, value: &Value<'_>) {
     let is_word = |text: &str| {
         !text.is_empty()
-            && !text.chars().any(|letter| letter.is_whitespace() || letter.is_control() || letter == '"')
+            && !text.chars().any(|letter| letter.is_whitespace() || alters_display(letter) || letter == '"')
     };
     match value {
         Value::Text(text) if is_word(text) => out.push_str(text),
@@ -89,6 +89,16 @@ mod tests {
             "08:26:04 \u{1b}[33mWARN\u{1b}[0m slow  [2J\n"
         );
         assert_eq!(line(Level::Fatal, "gone", &fields[..1], false), "08:26:04 FATAL gone  path=/data\n");
+    }
+
+    #[test]
+    fn a_field_cannot_control_the_terminal() {
+        for (text, shown) in
+            [("a\u{9b}2J", r"a\u009b2J"), ("a\u{2028}b", r"a\u2028b"), ("\u{202e}a", r"\u202ea")]
+        {
+            let line = line(Level::Info, "m", &[("user", text.into())], false);
+            assert_eq!(line, format!("08:26:04 m  user=\"{shown}\"\n"));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use interop::cluster::{WAIT_TIMEOUT, ctl, eventually};
+use interop::cluster::{WAIT_TIMEOUT, eventually};
 use interop::member::Member;
 use interop::namespaces;
 
@@ -20,7 +20,7 @@ fn old_logs(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// A large key produces large log records, so that thirty puts write several megabytes.
+/// Each character of a name takes six bytes in the log, so that 160 changes of roles write several megabytes.
 #[test]
 fn a_full_log_is_moved_aside_compressed_and_counted() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -30,13 +30,15 @@ fn a_full_log_is_moved_aside_compressed_and_counted() -> anyhow::Result<()> {
         outputs.as_str(),
         "--enable-log-rotation",
         "--log-rotation-config-json={\"maxsize\": 1, \"maxbackups\": 2, \"compress\": true}",
-        "--warning-apply-duration=1ns",
-        "--warning-unary-request-duration=1ns",
     ];
     let member = Member::start(&plain(), &args)?;
-    let key = "k".repeat(100_000);
-    for _ in 0..30 {
-        ctl(&member).run(&["put", &key, "v"])?.success()?;
+    // Sampling keeps only 100 records with one message per second.
+    for number in 0..80 {
+        let name = format!("{number}{}", "\u{1}".repeat(4000));
+        for (path, field) in [("/v3/auth/role/add", "name"), ("/v3/auth/role/delete", "role")] {
+            let body = serde_json::json!({field: name}).to_string();
+            ensure!(interop::http::request(&member.authority(), "POST", path, &[], &body)?.status == 200);
+        }
     }
     let mut old = Vec::new();
     eventually("two compressed old logs", || {
