@@ -18,7 +18,6 @@ use mvcc::RevisionEvents;
 use parking_lot::Mutex;
 use peer::Transport;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
-use proto::raftpb::ConfChange;
 use types::{Entry, LogPosition, MemberId, RequestId, Snapshot, Version};
 
 use super::lanes::{Answer, Answers};
@@ -32,6 +31,7 @@ use crate::backup::Tap;
 use crate::bootstrap;
 use crate::log;
 use crate::metrics::Metrics;
+use crate::observe::changes;
 use crate::observe::slow::AppliedEntry;
 use crate::options::Options;
 
@@ -116,6 +116,8 @@ pub struct ServerHooks {
     pub slow_apply: Duration,
     /// The alarms as last seen, used to detect changes.
     pub alarms: Vec<AlarmMember>,
+    /// The membership as last seen, which still has a member that the current entry removes.
+    members: Arc<membership::Cluster>,
     /// The transport to the peers.
     pub transport: Transport,
     /// The peers that the transport knows, with their URLs.
@@ -247,6 +249,7 @@ impl ApplyHooks for ServerHooks {
             let took = self.timing.ended.saturating_sub(self.timing.begun);
             let outcome = AppliedEntry { data: &entry.data, result: &applied.result, took };
             if outcome.is_notable(self.slow_apply) {
+                changes::log_rejected_auth_change(applied);
                 outcome.report(self.slow_apply, &self.common.metrics);
                 self.timing.is_long = true;
             }
@@ -257,7 +260,10 @@ impl ApplyHooks for ServerHooks {
             self.timing.is_long = true;
         }
         if let Some(note) = &applied.note {
-            log_note(note);
+            changes::log_auth_change(note);
+        }
+        if let Some(FollowUp::ConfChange { .. }) = applied.follow_up {
+            changes::log_conf_change(applied, self.member_id, &self.members, &self.shared.cluster());
         }
     }
 
@@ -281,7 +287,6 @@ impl ApplyHooks for ServerHooks {
                 let _ = self.duties.send(TaskEvent::AttributesPublished { member });
             }
             FollowUp::ConfChange { change } => {
-                self.log_conf_change(&change);
                 self.check_version();
                 self.follow_members();
                 let _ = self.common.to_raft.send(Input::ConfChangeApplied(change));
@@ -397,6 +402,7 @@ impl ServerHooks {
             member_id,
             server_version: options.bootstrap.compat.server_version(),
             alarms: shared.alarms().list(AlarmType::None as i32),
+            members: shared.cluster(),
             shared,
             answers: Answers::new(common.lanes.clone()),
             watching,
@@ -434,19 +440,6 @@ impl ServerHooks {
         log_changes("alarm disarmed", &before, &self.alarms);
     }
 
-    fn log_conf_change(&self, change: &ConfChange) {
-        let cluster = self.shared.cluster();
-        let Some(member) = cluster.member(MemberId(change.node_id.unwrap_or_default())) else { return };
-        log::info!(
-            "added member",
-            "cluster-id" => cluster.id(),
-            "local-member-id" => self.member_id,
-            "added-peer-id" => member.id,
-            "added-peer-peer-urls" => &member.peer_urls,
-            "added-peer-is-learner" => member.is_learner
-        );
-    }
-
     /// Stops the member if its server version is lower than the cluster version, because it might not understand every
     /// Raft entry.
     fn check_version(&self) {
@@ -460,6 +453,7 @@ impl ServerHooks {
     /// anything, because the transport drops messages to unknown members.
     pub fn follow_members(&mut self) {
         let cluster = self.shared.cluster();
+        self.members = cluster.clone();
         let own = cluster.member(self.member_id);
         self.common.progress.is_learner.store(own.is_some_and(|member| member.is_learner), Release);
         let gone: Vec<MemberId> =
@@ -489,19 +483,6 @@ impl ServerHooks {
             let _ = self.duties.send(TaskEvent::Removed);
         }
     }
-}
-
-/// Logs a change of users or roles.
-fn log_note(note: &auth::Note) {
-    let fields: Vec<log::Field<'_>> = note
-        .fields
-        .iter()
-        .map(|(name, values)| match &values[..] {
-            [value] if !name.ends_with("roles") => (*name, value.as_str().into()),
-            values => (*name, values.into()),
-        })
-        .collect();
-    log::info(note.message, &fields);
 }
 
 /// The reason why a received snapshot could not be installed.

@@ -18,6 +18,7 @@ use types::MemberId;
 use super::{Node, damage, lanes};
 use crate::driver::Input;
 use crate::log;
+use crate::observe::changes;
 
 /// The interval for polling state that another member or thread changes.
 const POLL: Duration = Duration::from_millis(50);
@@ -35,10 +36,15 @@ impl Node {
         self.check_snapshot_source(&change).await?;
 
         let id = lanes::next_id();
-        let payload = change.encode(id.0).encode_to_vec().into();
+        let encoded = change.encode(id.0);
+        let payload = encoded.encode_to_vec().into();
         let deadline = std::time::Instant::now() + self.request_timeout();
         let proposal = Proposal { id, payload, deadline };
         let answer = self.submit(id, Input::ProposeConfChange(proposal)).await?;
+
+        // etcd logs this for a rejected change too.
+        log::info!("applied a configuration change through raft", "local-member-id" => self.id(),
+            "raft-conf-change" => encoded.r#type().as_str_name(), "raft-conf-change-node-id" => change.member_id());
         answer.result.map_err(Error::from)?;
         Ok(())
     }
@@ -72,8 +78,7 @@ impl Node {
             ConfChange::UpdatePeerUrls(_) => Ok(()),
         };
         verdict.map_err(|error| {
-            log::warn!("rejecting a membership change that would endanger the quorum",
-                "local-member-id" => own, "requested-member" => change.member_id(), "error" => error.to_string());
+            changes::log_rejected_conf_change(change, &error, own, &cluster, link);
             match error {
                 ReconfigError::NotEnoughStarted => Error::MemberNotEnoughStarted,
                 ReconfigError::Unhealthy => Error::Unhealthy,

@@ -1,8 +1,9 @@
-//! Per-request diagnostics: log records for slow requests, and tracing spans.
+//! Per-request diagnostics: log records for slow requests and for changes of members and users, and tracing spans.
 //!
-//! None of this code runs for a request that is neither slow nor traced. The callers (`api::grpc::observe` and the
+//! None of this code runs for any other request that is not traced. The callers (`api::grpc::observe` and the
 //! apply thread) only compare two durations.
 
+pub(crate) mod changes;
 pub mod slow;
 mod spans;
 mod text;
