@@ -68,9 +68,9 @@ pub(crate) fn from_wire(text: &str) -> Option<Bytes> {
 
 /// A cache of (stored hash, password) pairs that were recently verified.
 ///
-/// The cache is bounded, and is cleared when the auth revision changes. Each pair is stored as a digest, keyed with a
-/// secret that is generated at startup. Wrong passwords are never cached, so a client cannot evict entries without
-/// knowing a password.
+/// Whether a password matches a hash never changes, so no entry becomes stale: a new password has a new hash. The cache is
+/// bounded. Each pair is stored as a digest, keyed with a secret that is generated at startup. Wrong passwords are never
+/// cached, so a client cannot evict entries without knowing a password.
 pub struct Verified {
     key: [u8; 32],
     cache: Mutex<Cache>,
@@ -78,7 +78,6 @@ pub struct Verified {
 
 #[derive(Default)]
 struct Cache {
-    revision: u64,
     digests: HashSet<[u8; 32]>,
     oldest_first: VecDeque<[u8; 32]>,
 }
@@ -89,23 +88,16 @@ impl Verified {
         Self { key, cache: Mutex::default() }
     }
 
-    /// Returns whether this pair was verified at this auth revision.
-    pub fn knows(&self, revision: u64, stored: &[u8], password: &str) -> bool {
+    /// Returns whether this pair was verified.
+    pub fn contains(&self, stored: &[u8], password: &str) -> bool {
         let digest = self.digest(stored, password);
-        let cache = self.cache.lock();
-        cache.revision == revision && cache.digests.contains(&digest)
+        self.cache.lock().digests.contains(&digest)
     }
 
-    /// Caches a pair that was verified at this auth revision.
-    pub fn remember(&self, revision: u64, stored: &[u8], password: &str) {
+    /// Caches a pair that was verified.
+    pub fn insert(&self, stored: &[u8], password: &str) {
         let digest = self.digest(stored, password);
         let mut cache = self.cache.lock();
-        if cache.revision > revision {
-            return;
-        }
-        if cache.revision < revision {
-            *cache = Cache { revision, ..Cache::default() };
-        }
         if cache.digests.insert(digest) {
             cache.oldest_first.push_back(digest);
         }
@@ -159,25 +151,22 @@ mod tests {
     }
 
     #[test]
-    fn only_pairs_verified_at_this_revision_are_cached() {
+    fn only_verified_pairs_are_cached() {
         let verified = Verified::new([1; 32]);
-        verified.remember(5, b"hash", "pw");
-        assert!(verified.knows(5, b"hash", "pw"));
-        assert!(!verified.knows(5, b"hash", "pw2") && !verified.knows(5, b"has", "hpw"));
-        assert!(!verified.knows(6, b"hash", "pw"));
-        verified.remember(6, b"other", "pw");
-        assert!(!verified.knows(5, b"hash", "pw") && verified.knows(6, b"other", "pw"));
-        verified.remember(5, b"late", "pw");
-        assert!(!verified.knows(6, b"late", "pw"), "verified at an older revision");
+        verified.insert(b"hash", "pw");
+
+        assert!(verified.contains(b"hash", "pw"));
+        assert!(!verified.contains(b"hash", "pw2") && !verified.contains(b"has", "hpw"));
+        assert!(!verified.contains(b"new hash", "pw"));
     }
 
     #[test]
     fn the_cache_is_bounded() {
         let verified = Verified::new([1; 32]);
         for number in 0..CACHE_CAPACITY + 10 {
-            verified.remember(1, b"hash", &number.to_string());
+            verified.insert(b"hash", &number.to_string());
         }
         assert_eq!(verified.cache.lock().digests.len(), CACHE_CAPACITY);
-        assert!(!verified.knows(1, b"hash", "0") && verified.knows(1, b"hash", &CACHE_CAPACITY.to_string()));
+        assert!(!verified.contains(b"hash", "0") && verified.contains(b"hash", &CACHE_CAPACITY.to_string()));
     }
 }

@@ -1,7 +1,9 @@
 //! Hashes and verifies passwords on dedicated threads.
 //!
-//! - The number of hashing threads is at most half the number of cores. That protects other requests. The threads run
-//!   at normal priority, because a lower one would also yield to other programs, and logins would time out on a busy host.
+//! - There is at most one hashing thread per core, so other requests compete with few threads. Under a CPU quota there
+//!   are half as many, because the kernel pauses the whole process, including Raft, once the quota is used up.
+//! - The threads run at normal priority, because a lower one would also yield to other programs, and logins would time
+//!   out on a busy host.
 //! - Users are served round-robin, so guessing one user's password delays only that user.
 //! - Logins with the same user and password share one job. All clients of a stopped member arrive at once.
 //! - The queue is bounded, both per user and in total. Logins beyond those limits are rejected.
@@ -44,7 +46,7 @@ struct Attempt {
 
 impl Attempt {
     /// Verifies the password for all logins that wait for it.
-    fn check(&self, checks: &Checks, verified: &Verified, revision: u64) {
+    fn check(&self, checks: &Checks, verified: &Verified) {
         {
             let mut checks = checks.lock();
             if checks.get(self).is_none_or(|logins| logins.iter().all(oneshot::Sender::is_closed)) {
@@ -54,9 +56,9 @@ impl Attempt {
         }
 
         let Self { stored, password } = self;
-        let is_right = verified.knows(revision, stored, password) || password::verify(stored, password);
+        let is_right = verified.contains(stored, password) || password::verify(stored, password);
         if is_right {
-            verified.remember(revision, stored, password);
+            verified.insert(stored, password);
         }
 
         let logins = checks.lock().remove(self);
@@ -102,38 +104,33 @@ impl Passwords {
         hashed.map_err(|error| Error::Other(error.to_string()))
     }
 
-    /// Returns whether `password` matches the hash `stored`, which was read at auth revision `revision`.
+    /// Returns whether `password` matches the hash `stored`. The result does not depend on the auth revision.
     ///
     /// # Errors
     /// Fails if the queue is full.
     pub async fn check(
         &self,
         user: &str,
-        revision: u64,
+        _revision: u64,
         stored: bytes::Bytes,
         password: &str,
     ) -> Result<bool, Error> {
-        if self.verified.knows(revision, &stored, password) {
+        if self.verified.contains(&stored, password) {
             return Ok(true);
         }
 
-        let verdict = self.join_check(user, revision, Attempt { stored, password: password.into() })?;
+        let verdict = self.join_check(user, Attempt { stored, password: password.into() })?;
         verdict.await.map_err(|_| Error::Stopped)
     }
 
     /// Returns the verdict of the check of `attempt`, which it queues if there is none yet.
-    fn join_check(
-        &self,
-        user: &str,
-        revision: u64,
-        attempt: Attempt,
-    ) -> Result<oneshot::Receiver<bool>, Error> {
+    fn join_check(&self, user: &str, attempt: Attempt) -> Result<oneshot::Receiver<bool>, Error> {
         let mut checks = self.checks.lock();
         if !checks.contains_key(&attempt) {
             let attempt = attempt.clone();
             let checks = self.checks.clone();
             let verified = self.verified.clone();
-            self.push(user, Box::new(move || attempt.check(&checks, &verified, revision)))?;
+            self.push(user, Box::new(move || attempt.check(&checks, &verified)))?;
         }
 
         let (sender, receiver) = oneshot::channel();
@@ -252,7 +249,8 @@ impl State {
 }
 
 fn thread_limit() -> usize {
-    (crate::cores::usable() / 2).max(1)
+    let cores = crate::cores::usable();
+    if crate::cores::has_quota() { (cores / 2).max(1) } else { cores }
 }
 
 /// Fills `bytes` with random data from the operating system.
@@ -307,7 +305,7 @@ mod tests {
         let stored: bytes::Bytes = passwords.hash("u", "right".to_owned()).await.unwrap().into();
         let release = block_threads(&passwords);
         let log_in = |password: &str| {
-            passwords.join_check("u", 1, Attempt { stored: stored.clone(), password: password.into() })
+            passwords.join_check("u", Attempt { stored: stored.clone(), password: password.into() })
         };
 
         // The login that queued the check gives up, and the others still get its verdict.
@@ -350,9 +348,16 @@ mod tests {
         let passwords = Passwords::new(4);
         let stored: bytes::Bytes = passwords.hash("u", "pw".to_owned()).await.unwrap().into();
         assert!(passwords.check("u", 3, stored.clone(), "pw").await.unwrap());
-        assert!(passwords.verified.knows(3, &stored, "pw"));
+        assert!(passwords.verified.contains(&stored, "pw"));
+
+        // No thread is free, so only the cache can answer at the next auth revision.
+        let release = block_threads(&passwords);
+        let cached = futures_util::FutureExt::now_or_never(passwords.check("u", 4, stored.clone(), "pw"));
+        assert_eq!(cached, Some(Ok(true)));
+        drop(release);
+
         assert!(!passwords.check("u", 3, stored.clone(), "pw2").await.unwrap());
-        assert!(!passwords.verified.knows(3, &stored, "pw2"));
+        assert!(!passwords.verified.contains(&stored, "pw2"));
         assert_eq!(
             passwords.hash("u", "x".repeat(73)).await,
             Err(Error::Other("bcrypt: password length exceeds 72 bytes".to_owned()))
