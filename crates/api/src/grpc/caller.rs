@@ -93,7 +93,8 @@ impl Caller {
     /// Otherwise a web page could use those privileges by making the user's browser send a request.
     pub fn call(&self, headers: Head, deadline: Option<Instant>) -> (Call, InnerCall) {
         let Peer { address, secure, .. } = **self.peer();
-        let peer = Rc::new(Peer { address, secure, ..Peer::default() });
+        let gateway_common_name = self.peer().common_name.clone();
+        let peer = Rc::new(Peer { address, secure, gateway_common_name, ..Peer::default() });
         Call::inner(CallContext { headers: Rc::new(headers), deadline, peer }, &self.shared)
     }
 

@@ -20,6 +20,10 @@ pub struct Peer {
     pub is_local: bool,
     /// The common name of the verified client certificate.
     pub common_name: Option<String>,
+    /// For a call through the JSON gateway, the common name of the HTTP client's certificate. It identifies no user, and is
+    /// only logged.
+    #[doc(hidden)]
+    pub gateway_common_name: Option<String>,
     /// Whether the connection is encrypted.
     pub secure: bool,
 }

@@ -40,13 +40,21 @@ pub async fn identity<M: Member>(member: &M, context: &CallContext) -> Result<Op
 
 /// Returns the user that a token belongs to.
 pub async fn identify<M: Member>(member: &M, token: &str) -> Result<Identity, Error> {
+    owner_of(member, token).await?.ok_or_else(|| {
+        tracing::warn!("token-fingerprint" = tokens::fingerprint(token), "invalid auth token");
+        Error::InvalidAuthToken
+    })
+}
+
+/// Like [`identify`], but returns `None` for an invalid token, and logs nothing.
+pub(super) async fn owner_of<M: Member>(member: &M, token: &str) -> Result<Option<Identity>, Error> {
     let auth = member.shared().auth();
     if let Tokens::Simple(_) = auth.tokens {
         // Another member may have just issued this token, and this member may not have applied the Raft entry that
         // registers it yet. A simple token contains the Raft index that precedes that entry. Do not wait for that index,
         // which may never come if the token is from before a restore. A read index covers every token issued so far.
         let index = tokens::index_of(token).and_then(|index| index.checked_add(1));
-        let index = index.ok_or(Error::InvalidAuthToken)?;
+        let Some(index) = index else { return Ok(None) };
         if index > member.raft().applied_index {
             let confirmed = Box::pin(member.read_index()).await;
             // A failure does not matter if the entry has arrived meanwhile.
@@ -56,10 +64,7 @@ pub async fn identify<M: Member>(member: &M, token: &str) -> Result<Identity, Er
         }
     }
     let unix = std::time::Duration::from_secs(member.unix_seconds());
-    auth.tokens.identify(token, auth.revision(), member.now(), unix).map_err(|error| {
-        tracing::warn!("token-fingerprint" = tokens::fingerprint(token), "invalid auth token");
-        error.into()
-    })
+    Ok(auth.tokens.identify(token, auth.revision(), member.now(), unix).ok())
 }
 
 /// Extends the life of the caller's simple token, if it is valid. This never waits for a leader.
@@ -80,6 +85,13 @@ fn certified<M: Member>(member: &M, context: &CallContext) -> Option<Identity> {
         return None;
     }
     Some(Identity { username, revision: member.shared().auth().revision() })
+}
+
+/// Returns the name of the user that [`certified`] would identify, and logs nothing.
+pub(super) fn certificate_user<'c, M: Member>(member: &M, context: &'c CallContext) -> Option<&'c str> {
+    let name = context.peer.common_name.as_deref()?;
+    let is_usable = member.config().client_cert_auth && context.metadata("grpcgateway-accept").is_none();
+    is_usable.then_some(name)
 }
 
 /// Requires an authenticated user, if auth is enabled.
@@ -139,6 +151,14 @@ fn recovering<M: Member>(member: &M, context: &CallContext) -> Result<Option<Ide
         (None, None) => config.auth_recovery,
     };
     Ok(is_admitted.then(|| member.shared().auth().store().administrator()).flatten())
+}
+
+/// Returns the administrator as whom recovery mode lets the caller make this call.
+pub(super) fn recovering_administrator<M: Member>(member: &M, context: &CallContext) -> Option<Identity> {
+    if !context.headers.path().starts_with("/etcdserverpb.Auth/") {
+        return None;
+    }
+    recovering(member, context).ok().flatten()
 }
 
 /// Returns whether this request logs in as root with the recovery password. After such a login, the password also
@@ -250,11 +270,8 @@ fn with_certificate_name<M: Member>(
     context: &CallContext,
     mut request: pb::InternalRaftRequest,
 ) -> pb::InternalRaftRequest {
-    // `certified` would log a warning for every request of the gateway.
-    if context.peer.common_name.is_some()
-        && context.metadata("grpcgateway-accept").is_none()
-        && let Some(Identity { username, revision }) = certified(member, context)
-    {
+    if let Some(name) = certificate_user(member, context) {
+        let (username, revision) = (name.to_owned(), member.shared().auth().revision());
         request.header = Some(pb::RequestHeader { id: 0, username, auth_revision: revision });
     }
     request

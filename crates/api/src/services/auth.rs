@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use ::auth::{AuthError, Identity, password, tokens};
 use apply::Reply;
+use bytes::Bytes;
 use proto::etcdserverpb as pb;
+use telemetry::log;
 
-use super::access;
 use super::kv::unexpected;
 use super::passwords::draw;
 use super::quarantine::NOT_PROCESSED;
+use super::{access, audit};
 use crate::error::Error;
 use crate::grpc::{CallContext, Code, Status};
 use crate::member::{Headers, Member};
@@ -25,6 +27,8 @@ const MAX_TOKENS: usize = 1_000_000;
 const TOKEN_BYTES: usize = 256;
 /// The pause before a client is told to repeat a login. Its 100 attempts then last for at least 25 seconds.
 const REPEAT_DELAY: Duration = Duration::from_millis(250);
+/// The limit for a user name in etcd's records of a failed login.
+const MAX_LOGGED_NAME_BYTES: usize = 1024;
 
 macro_rules! logged {
     ($($(#[$doc:meta])* $name:ident: $request:ident as $field:ident => $reply:ident $response:ident;)*) => {$(
@@ -146,7 +150,7 @@ pub async fn user_change_password<M: Member>(
     log_user_change_password(member, context, request).await
 }
 
-/// Handles `Auth.Authenticate`: checks the password and returns a token. It retries if the auth revision changes
+/// Handles `Auth.Authenticate`: checks the password and returns a token. It retries if the user's password changes
 /// between the password check and the Raft entry.
 pub async fn authenticate<M: Member>(
     member: &M,
@@ -161,7 +165,7 @@ pub async fn authenticate<M: Member>(
     member.read_index().await?;
     let auth = member.shared().auth();
     loop {
-        let revision = check_password(member, &request).await?;
+        let checked_hash = check_password(member, context, &request).await?;
         let login = pb::InternalAuthenticateRequest {
             name: request.name.clone(),
             password: String::new(),
@@ -175,12 +179,16 @@ pub async fn authenticate<M: Member>(
             Reply::Authenticate(response) => response,
             other => return Err(unexpected(&other)),
         };
-        if auth.revision() != revision {
+
+        let store = auth.store();
+        let current_hash = store.user(&request.name).map(|user| &user.password_hash);
+        if !store.is_enabled() || current_hash != Some(&checked_hash) {
             tracing::info!("revision when password checked became stale; retrying");
             continue;
         }
+
         crate::top::note_login(request.name.as_bytes());
-        let who = Identity { username: request.name, revision };
+        let who = Identity { username: request.name, revision: store.revision() };
         let unix = Duration::from_secs(member.unix_seconds());
         response.token = auth.tokens.sign(response.token, &who, unix)?;
         member.complete(&mut response.header);
@@ -209,28 +217,40 @@ pub(super) async fn authenticate_repeatably<M: Member>(
     }
 }
 
-/// Checks the password, and returns the auth revision at which it was valid.
-async fn check_password<M: Member>(member: &M, request: &pb::AuthenticateRequest) -> Result<u64, Error> {
+/// Checks the password, and returns the stored hash that it matches.
+async fn check_password<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: &pb::AuthenticateRequest,
+) -> Result<Bytes, Error> {
     let auth = member.shared().auth().store();
     if !auth.is_enabled() {
         return Err(Error::AuthNotEnabled);
     }
-    let revision = auth.revision();
+
+    let name = log::cut(&request.name, MAX_LOGGED_NAME_BYTES);
     let refuse = |error: AuthError| {
-        tracing::warn!(user = request.name, %error, "invalid authentication was requested");
-        Err(error.into())
+        tracing::warn!(user = &*name, %error, "invalid authentication was requested");
+        let error = Error::from(error);
+        audit::record_failed_login(context, &request.name, &error);
+        Err(error)
     };
     let Some(user) = auth.user(&request.name) else { return refuse(AuthError::AuthFailed) };
     if user.no_password == Some(true) {
         return refuse(AuthError::NoPasswordUser);
     }
+
     let stored = user.password_hash.clone();
     // In etcd, the cost of bcrypt limits how many tokens a login loop can pile up on all members.
     let is_right = match has_too_many_tokens(member, &request.name) {
         true => member.passwords().check_uncached(&request.name, stored, &request.password).await?,
-        false => member.passwords().check(&request.name, revision, stored, &request.password).await?,
+        false => member.passwords().check(&request.name, auth.revision(), stored, &request.password).await?,
     };
-    if is_right { Ok(revision) } else { refuse(AuthError::AuthFailed) }
+    if !is_right {
+        tracing::info!("user-name" = &*name, "invalid password");
+        return refuse(AuthError::AuthFailed);
+    }
+    Ok(user.password_hash.clone())
 }
 
 fn has_too_many_tokens<M: Member>(member: &M, user: &str) -> bool {

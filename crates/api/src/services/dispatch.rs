@@ -12,6 +12,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::retcdpb;
 
+use super::audit::{self, Action, Recorded};
 use super::isolation::{self, Redirect};
 use super::kv::Begun;
 use super::methods::{METHODS, id, path};
@@ -76,6 +77,46 @@ impl<M: Member> EtcdService<M> {
         H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error> + 'static,
     {
         self.unary_on(call, id, voters_only, handler);
+    }
+
+    /// Runs an administrative handler, and logs who called it.
+    fn recorded<Req, Res, H>(self: &Rc<Self>, call: Call, id: MethodId, handler: H)
+    where
+        Req: Recorded + Message + Default + 'static,
+        Res: Answer + 'static,
+        H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error> + 'static,
+    {
+        self.recorded_on(call, id, voters_only, handler);
+    }
+
+    fn recorded_on<Req, Res, H>(
+        self: &Rc<Self>,
+        call: Call,
+        id: MethodId,
+        on_learner: OnLearner<Req>,
+        handler: H,
+    ) where
+        Req: Recorded + Message + Default + 'static,
+        Res: Answer + 'static,
+        H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error> + 'static,
+    {
+        self.unary_on(call, id, on_learner, async move |member: &M, context: &CallContext, request: Req| {
+            audit::record(member, context, request.target(), handler(member, context, request)).await
+        });
+    }
+
+    /// Streams the store or the archive to a client, and logs who that is.
+    fn download<Req, H>(self: &Rc<Self>, call: Call, id: MethodId, handler: H)
+    where
+        Req: Recorded + Message + Default + 'static,
+        H: AsyncFnOnce(&M, &CallContext, Req, &mut Responses) -> Result<(), Error> + 'static,
+    {
+        let recorded =
+            async move |member: &M, context: &CallContext, request: Req, responses: &mut Responses| {
+                audit::record(member, context, request.target(), handler(member, context, request, responses))
+                    .await
+            };
+        self.server_stream(call, id, true, recorded);
     }
 
     /// Runs a handler without side effects whose response may be large.
@@ -166,8 +207,16 @@ impl<M: Member> EtcdService<M> {
                 Begun::Entry(request) => request,
             };
             let permit = reserving::before_write(member, &request).await;
-            let reservation = prefix_quotas::admit(member, &context, &request).await;
-            let reservation = reservation.map_err(|error| error.status_for(member.config().compat))?;
+            let action = Action::of_write(member, &context, &request);
+            let reservation = match prefix_quotas::admit(member, &context, &request).await {
+                Ok(reservation) => reservation,
+                Err(error) => {
+                    if let Some(action) = action {
+                        action.end(Err(&error));
+                    }
+                    return Err(error.status_for(member.config().compat));
+                }
+            };
             Ok(Eventually::Later(move |call: Answering| {
                 let deadline = context.deadline;
                 let waiter = Write {
@@ -176,6 +225,7 @@ impl<M: Member> EtcdService<M> {
                     respond,
                     reservation: Some(reservation),
                     permit,
+                    action,
                     request_bytes: 0,
                     deadline,
                 };
@@ -284,6 +334,7 @@ struct Write<M, Res> {
     reservation: Option<Reservation>,
     /// Covers a large response until it is charged at its real size.
     permit: Option<Permit>,
+    action: Option<Box<Action>>,
     request_bytes: usize,
     deadline: Option<tokio::time::Instant>,
 }
@@ -301,6 +352,9 @@ impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
     fn answer(mut self, outcome: Result<apply::Reply, Error>, stages: Stages) {
         // The prefix quotas count the write itself by now.
         self.reservation = None;
+        if let Some(action) = self.action.take() {
+            action.end(outcome.as_ref());
+        }
 
         let member = &self.service.member;
         let delay = outcome
@@ -355,7 +409,7 @@ impl<M: Member> Service for EtcdService<M> {
             }
             path::DELETE_RANGE => self.unary(call, id::DELETE_RANGE, kv::delete_range),
             path::RANGE_STREAM => self.server_stream(call, id::RANGE_STREAM, false, kv::range_stream),
-            path::COMPACT => self.unary(call, id::COMPACT, kv::compact),
+            path::COMPACT => self.recorded(call, id::COMPACT, kv::compact),
             path::WATCH => self.bidi(call, id::WATCH, watch::watch),
             path::LEASE_GRANT => self.unary(call, id::LEASE_GRANT, lease::grant),
             path::LEASE_REVOKE => self.unary(call, id::LEASE_REVOKE, lease::revoke),
@@ -363,26 +417,28 @@ impl<M: Member> Service for EtcdService<M> {
             path::LEASE_TIME_TO_LIVE => self.large_read(call, id::LEASE_TIME_TO_LIVE, lease::time_to_live),
             path::LEASE_LEASES => self.large_read(call, id::LEASE_LEASES, lease::leases),
             path::MEMBER_LIST => self.unary(call, id::MEMBER_LIST, cluster::member_list),
-            path::MEMBER_ADD => self.unary(call, id::MEMBER_ADD, cluster::member_add),
-            path::MEMBER_REMOVE => self.unary(call, id::MEMBER_REMOVE, cluster::member_remove),
-            path::MEMBER_UPDATE => self.unary(call, id::MEMBER_UPDATE, cluster::member_update),
-            path::MEMBER_PROMOTE => self.unary(call, id::MEMBER_PROMOTE, cluster::member_promote),
-            path::ALARM => self.unary(call, id::ALARM, maintenance::alarm),
+            path::MEMBER_ADD => self.recorded(call, id::MEMBER_ADD, cluster::member_add),
+            path::MEMBER_REMOVE => self.recorded(call, id::MEMBER_REMOVE, cluster::member_remove),
+            path::MEMBER_UPDATE => self.recorded(call, id::MEMBER_UPDATE, cluster::member_update),
+            path::MEMBER_PROMOTE => self.recorded(call, id::MEMBER_PROMOTE, cluster::member_promote),
+            path::ALARM => self.recorded(call, id::ALARM, maintenance::alarm),
             path::STATUS => {
                 self.unary_on(call, id::STATUS, |_: &pb::StatusRequest| true, maintenance::status)
             }
-            path::DEFRAGMENT => self.unary(call, id::DEFRAGMENT, maintenance::defragment),
+            path::DEFRAGMENT => self.recorded(call, id::DEFRAGMENT, maintenance::defragment),
             path::HASH => self.unary(call, id::HASH, maintenance::hash),
             path::HASH_KV => self.unary(call, id::HASH_KV, maintenance::hash_kv),
-            path::SNAPSHOT => self.server_stream(call, id::SNAPSHOT, true, maintenance::snapshot),
+            path::SNAPSHOT => self.download(call, id::SNAPSHOT, maintenance::snapshot),
             path::MOVE_LEADER => self.waiting(
                 call,
                 id::MOVE_LEADER,
-                async |member: &Arc<M>, context: &CallContext, request| {
-                    maintenance::move_leader(&**member, context, request).await
+                async |member: &Arc<M>, context: &CallContext, request: pb::MoveLeaderRequest| {
+                    let (member, target) = (&**member, request.target());
+                    audit::record(member, context, target, maintenance::move_leader(member, context, request))
+                        .await
                 },
             ),
-            path::DOWNGRADE => self.unary(call, id::DOWNGRADE, maintenance::downgrade),
+            path::DOWNGRADE => self.recorded(call, id::DOWNGRADE, maintenance::downgrade),
             path::AUTH_STATUS => self.unary(call, id::AUTH_STATUS, auth::status),
             path::AUTHENTICATE => self.unary(call, id::AUTHENTICATE, auth::authenticate_repeatably),
             path::HEALTH_CHECK => {
@@ -397,26 +453,26 @@ impl<M: Member> Service for EtcdService<M> {
             path::LEADER => self.large_read(call, id::LEADER, concurrency::leader),
             path::OBSERVE => self.server_stream(call, id::OBSERVE, false, concurrency::observe),
             path::RESIGN => self.unary(call, id::RESIGN, concurrency::resign),
-            path::AUTH_ENABLE => self.unary(call, id::AUTH_ENABLE, auth::enable),
-            path::AUTH_DISABLE => self.unary(call, id::AUTH_DISABLE, auth::disable),
-            path::USER_ADD => self.unary(call, id::USER_ADD, auth::user_add),
+            path::AUTH_ENABLE => self.recorded(call, id::AUTH_ENABLE, auth::enable),
+            path::AUTH_DISABLE => self.recorded(call, id::AUTH_DISABLE, auth::disable),
+            path::USER_ADD => self.recorded(call, id::USER_ADD, auth::user_add),
             path::USER_GET => self.unary(call, id::USER_GET, auth::user_get),
             path::USER_LIST => self.unary(call, id::USER_LIST, auth::user_list),
-            path::USER_DELETE => self.unary(call, id::USER_DELETE, auth::user_delete),
+            path::USER_DELETE => self.recorded(call, id::USER_DELETE, auth::user_delete),
             path::USER_CHANGE_PASSWORD => {
-                self.unary(call, id::USER_CHANGE_PASSWORD, auth::user_change_password)
+                self.recorded(call, id::USER_CHANGE_PASSWORD, auth::user_change_password)
             }
-            path::USER_GRANT_ROLE => self.unary(call, id::USER_GRANT_ROLE, auth::user_grant_role),
-            path::USER_REVOKE_ROLE => self.unary(call, id::USER_REVOKE_ROLE, auth::user_revoke_role),
-            path::ROLE_ADD => self.unary(call, id::ROLE_ADD, auth::role_add),
+            path::USER_GRANT_ROLE => self.recorded(call, id::USER_GRANT_ROLE, auth::user_grant_role),
+            path::USER_REVOKE_ROLE => self.recorded(call, id::USER_REVOKE_ROLE, auth::user_revoke_role),
+            path::ROLE_ADD => self.recorded(call, id::ROLE_ADD, auth::role_add),
             path::ROLE_GET => self.unary(call, id::ROLE_GET, auth::role_get),
             path::ROLE_LIST => self.unary(call, id::ROLE_LIST, auth::role_list),
-            path::ROLE_DELETE => self.unary(call, id::ROLE_DELETE, auth::role_delete),
+            path::ROLE_DELETE => self.recorded(call, id::ROLE_DELETE, auth::role_delete),
             path::ROLE_GRANT_PERMISSION => {
-                self.unary(call, id::ROLE_GRANT_PERMISSION, auth::role_grant_permission)
+                self.recorded(call, id::ROLE_GRANT_PERMISSION, auth::role_grant_permission)
             }
             path::ROLE_REVOKE_PERMISSION => {
-                self.unary(call, id::ROLE_REVOKE_PERMISSION, auth::role_revoke_permission)
+                self.recorded(call, id::ROLE_REVOKE_PERMISSION, auth::role_revoke_permission)
             }
             path::REFLECTION => self.bidi(call, id::REFLECTION, reflection::info::<M>),
             path::REFLECTION_V1ALPHA => self.bidi(call, id::REFLECTION_V1ALPHA, reflection::info::<M>),
@@ -439,12 +495,12 @@ impl<M: Member> Service for EtcdService<M> {
                 backup::status,
             ),
             path::BACKUP_NOW => {
-                self.unary_on(call, id::BACKUP_NOW, |_: &retcdpb::BackupNowRequest| true, backup::now)
+                self.recorded_on(call, id::BACKUP_NOW, |_: &retcdpb::BackupNowRequest| true, backup::now)
             }
             path::BACKUP_MARK => {
-                self.unary_on(call, id::BACKUP_MARK, |_: &retcdpb::BackupMarkRequest| true, backup::mark)
+                self.recorded_on(call, id::BACKUP_MARK, |_: &retcdpb::BackupMarkRequest| true, backup::mark)
             }
-            path::BACKUP_READ => self.server_stream(call, id::BACKUP_READ, true, backup::read),
+            path::BACKUP_READ => self.download(call, id::BACKUP_READ, backup::read),
             path::QUOTA_LIST => self.unary_on(
                 call,
                 id::QUOTA_LIST,

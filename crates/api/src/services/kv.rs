@@ -20,6 +20,7 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use types::{CompatVersion, KeyRange};
 
+use super::audit::Action;
 use super::{access, parts, prefix_quotas, reserving, validate};
 use crate::error::Error;
 use crate::grpc::{
@@ -509,8 +510,16 @@ async fn propose_without_delay<M: Member>(
     request: pb::InternalRaftRequest,
 ) -> Result<(Reply, Option<Permit>), Error> {
     let permit = reserving::before_write(member, &request).await;
-    let _reservation = prefix_quotas::admit(member, context, &request).await?;
-    Ok((member.propose(request).await?, permit))
+    let action = Action::of_write(member, context, &request);
+
+    let outcome = match prefix_quotas::admit(member, context, &request).await {
+        Ok(_reservation) => member.propose(request).await,
+        Err(error) => Err(error),
+    };
+    if let Some(action) = action {
+        action.end(outcome.as_ref());
+    }
+    Ok((outcome?, permit))
 }
 
 /// Handles `KV.Put`.

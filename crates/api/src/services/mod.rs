@@ -5,6 +5,7 @@
 //! are in `dispatch::admit`.
 
 pub mod access;
+mod audit;
 pub mod auth;
 pub mod backup;
 pub mod cluster;

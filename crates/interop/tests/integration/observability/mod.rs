@@ -3,6 +3,7 @@
 //! Some tests also run against upstream etcd 3.7, which must produce the same log records
 //! and spans.
 
+mod changes;
 mod counters;
 mod dashboards;
 mod http_listeners;
