@@ -75,7 +75,11 @@ pub struct OutgoingCopy {
 }
 
 /// Handles a request for one of the two paths.
-pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Reply> {
+pub(crate) async fn handle(
+    shared: &Arc<Shared>,
+    request: Request<Incoming>,
+    remote: &str,
+) -> Response<Reply> {
     if request.method() != Method::POST {
         return wrong_method(&Method::POST);
     }
@@ -93,7 +97,8 @@ pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> 
     }
     match shared.handler().open_copy(from, request.headers().contains_key(BARRIER)).await {
         Ok(copy) => {
-            let fields = [("remote-peer-id", from.into()), ("bytes", copy.bytes.into())];
+            let fields =
+                [("remote-peer-id", from.into()), ("remote", remote.into()), ("bytes", copy.bytes.into())];
             shared.log().info("sending a copy of the database to a member that repairs itself", &fields);
             send(shared.id(), copy)
         }

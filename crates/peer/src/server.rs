@@ -129,7 +129,7 @@ async fn handle(
         "/raft" => pipeline(inner, request, remote).await,
         prober::PATH => typed(HeaderValue::from_static("text/plain; charset=utf-8"), prober::response_body()),
         snapshot::PATH => receive_snapshot(inner, request, remote).await,
-        repair::DATABASE_PATH | repair::COMPARE_PATH => repair::handle(&inner.shared, request).await,
+        repair::DATABASE_PATH | repair::COMPARE_PATH => repair::handle(&inner.shared, request, remote).await,
         _ if path.starts_with("/raft/stream/") => match check_stream(inner, &request) {
             Ok(stream) => {
                 // The receiver lives as long as this connection. It takes the connection and drops this future.
