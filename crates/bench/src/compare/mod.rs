@@ -34,7 +34,7 @@ use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use self::returning::Route;
+use self::returning::Variant;
 use crate::process::{Cores, Server, ServerPlan, require_real_disk, wait_serving, warm_memory};
 
 pub use scale::{ScaleRow, ScaleSettings};
@@ -144,6 +144,8 @@ pub enum Scenario {
     Returning,
     /// The same through the server's grpc-proxy, with a round trip of 40 ms to the member.
     ReturningProxied,
+    /// 300 such clients return directly, each with a user of its own, while another client writes. Needs --tls.
+    ReturningUsers,
     /// 4,000 puts of 256 bytes and 1,500 puts of 10 kB per second, on a limited volume whose fsyncs are not delayed.
     /// If a server cannot keep up, lower --load.
     VolumeLimit,
@@ -189,7 +191,9 @@ impl Scenario {
             Self::MemoryBurst | Self::Json if plan.tls => {
                 Some("its JSON clients do not support --tls".to_owned())
             }
-            Self::Returning | Self::ReturningProxied if !plan.tls => Some("it needs --tls".to_owned()),
+            Self::Returning | Self::ReturningProxied | Self::ReturningUsers if !plan.tls => {
+                Some("it needs --tls".to_owned())
+            }
             Self::WholeStore if plan.tls => Some("it does not support --tls".to_owned()),
             Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
             _ if self.has_volumes() => production::obstacle(plan),
@@ -387,8 +391,9 @@ impl Bench<'_> {
             None if scenario == Scenario::WatchResume => resume::round(self, which),
             None if scenario == Scenario::WholeStore => scale::whole_store::round(self, which),
             None if scenario == Scenario::BulkRequests => bulk_requests::round(self, which),
-            None if scenario == Scenario::Returning => returning::round(self, which, Route::Direct),
-            None if scenario == Scenario::ReturningProxied => returning::round(self, which, Route::Proxy),
+            None if scenario == Scenario::Returning => returning::round(self, which, Variant::Direct),
+            None if scenario == Scenario::ReturningProxied => returning::round(self, which, Variant::Proxy),
+            None if scenario == Scenario::ReturningUsers => returning::round(self, which, Variant::OwnUsers),
             None => small::round(self, which, scenario),
         })?;
         for fill in filled.into_iter().flatten() {

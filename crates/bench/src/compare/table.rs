@@ -350,6 +350,11 @@ fn returning_rows() -> Vec<Row> {
         with_goal("returning through grpc-proxy: CPU, with the proxy", "proxied.cpu_ms", "ms", Goal::None),
         with_goal("returning through grpc-proxy: errors", "proxied.errors", "", Goal::Absolute(0.0)),
         with_goal("returning through grpc-proxy: control", "proxied.control_ms", "ms", Goal::None),
+        with_goal("returning, one user each: all served after", "users.ms", "ms", Goal::AtMost(1.0)),
+        with_goal("returning, one user each: p99 of a put", "users.put_p99_ms", "ms", Goal::Absolute(50.0)),
+        with_goal("returning, one user each: CPU", "users.cpu_ms", "ms", Goal::None),
+        with_goal("returning, one user each: errors", "users.errors", "", Goal::Absolute(0.0)),
+        with_goal("returning, one user each: control", "users.control_ms", "ms", Goal::None),
     ]
 }
 

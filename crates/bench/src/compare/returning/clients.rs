@@ -13,8 +13,6 @@ use tokio::time::{sleep, timeout};
 use crate::compare::client::{Client, Watch};
 use crate::wire::Duplex;
 
-/// The clients share this many users, each with a password of its own.
-pub(super) const USERS: usize = 20;
 const ROLE: &str = "clients";
 const LEASE_SECONDS: i64 = 3600;
 const CONCURRENT_REGISTRATIONS: usize = 64;
@@ -26,21 +24,23 @@ pub(super) struct Clients(Vec<Registration>);
 /// A client's key and its lease. The client's watch has not yet received the put of that key.
 struct Registration {
     number: usize,
+    user: String,
     lease: i64,
     revision: i64,
 }
 
 impl Clients {
-    /// Creates the users, and a key and a lease for each client. Then enables authentication.
-    pub async fn register(authority: &str, count: usize) -> anyhow::Result<Self> {
+    /// Creates the users, each with a password of its own, and a key and a lease for each client. Then enables authentication.
+    pub async fn register(authority: &str, count: usize, users: usize) -> anyhow::Result<Self> {
         let client = Client::connect(authority).await?;
-        let registering = stream::iter(0..count).map(|number| Registration::create(&client, number));
+        let registering =
+            stream::iter(0..count).map(|number| Registration::create(&client, number, user(number % users)));
         let registrations = registering.buffered(CONCURRENT_REGISTRATIONS).try_collect().await?;
 
         add_role(&client, "root").await?;
         add_user(&client, "root", "root").await?;
         add_role(&client, ROLE).await?;
-        for number in 0..USERS {
+        for number in 0..users {
             add_user(&client, &user(number), ROLE).await?;
         }
 
@@ -73,20 +73,19 @@ impl Clients {
 }
 
 impl Registration {
-    async fn create(client: &Client<'_>, number: usize) -> anyhow::Result<Self> {
+    async fn create(client: &Client<'_>, number: usize, user: String) -> anyhow::Result<Self> {
         let grant = pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
         let lease = client.call::<pb::LeaseGrantResponse>("Lease/LeaseGrant", &grant).await?.id;
 
         let put = pb::PutRequest { key: key(number).into(), lease, ..Default::default() };
         let header = client.call::<pb::PutResponse>("KV/Put", &put).await?.header;
-        Ok(Self { number, lease, revision: header.context("the response has no header")?.revision })
+        Ok(Self { number, user, lease, revision: header.context("the response has no header")?.revision })
     }
 
     /// Connects, logs in, renews the lease and receives the missed event. Returns the two open streams.
     async fn resume(&self, authority: &str) -> anyhow::Result<(Duplex, Watch)> {
         let mut client = Client::connect(authority).await?;
-        let name = user(self.number % USERS);
-        client.log_in(&name, &password(&name)).await?;
+        client.log_in(&self.user, &password(&self.user)).await?;
 
         tokio::try_join!(self.renew_lease(&client), self.resume_watch(&client))
     }

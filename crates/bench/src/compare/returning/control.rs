@@ -8,15 +8,20 @@ use std::time::{Duration, Instant};
 use auth::password::{DEFAULT_COST, hash};
 use futures_util::future::try_join_all;
 
-use super::clients::{USERS, password, user};
+use super::clients::{password, user};
 use crate::process::Cores;
 use crate::wire::{dial, local_runtime};
 
 /// Returns the sum of both times. One thread on `cores` accepts the connections, and all of them share the hashes.
-pub(super) fn time(files: &tls::Settings, cores: &Cores, clients: usize) -> anyhow::Result<Duration> {
+pub(super) fn time(
+    files: &tls::Settings,
+    cores: &Cores,
+    clients: usize,
+    users: usize,
+) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     shake_hands(files, cores, clients)?;
-    hash_passwords(cores)?;
+    hash_passwords(cores, users)?;
     Ok(begun.elapsed())
 }
 
@@ -53,10 +58,10 @@ fn shake_hands(files: &tls::Settings, cores: &Cores, clients: usize) -> anyhow::
     server.join().expect("accepting connections does not panic")
 }
 
-fn hash_passwords(cores: &Cores) -> anyhow::Result<()> {
+fn hash_passwords(cores: &Cores, users: usize) -> anyhow::Result<()> {
     let hash_share = |first| {
         cores.pin_this_thread()?;
-        for number in (first..USERS).step_by(cores.0.len()) {
+        for number in (first..users).step_by(cores.0.len()) {
             std::hint::black_box(hash(&password(&user(number)), DEFAULT_COST, [0; 16])?);
         }
         anyhow::Ok(())
