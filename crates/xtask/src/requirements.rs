@@ -76,6 +76,12 @@ pub const ALL: &[Requirement] = &[
     ROOT,
     UPSTREAM,
     Requirement {
+        suite: "the commands of the manual",
+        provider: "command -v jq",
+        remedy: "apt install jq",
+        tests: &["the_commands_of_the_manual_work"],
+    },
+    Requirement {
         suite: "etcd 3.4",
         provider: "tools/fetch-etcd 3.4",
         remedy: "on Debian, run tools/fetch-etcd 3.4; elsewhere, put etcd and etcdctl into .cache/etcd/3.4/",
