@@ -791,6 +791,25 @@ fn only_the_disconnected_member_is_blamed() {
 }
 
 #[test]
+fn an_addition_is_undone_by_force_only_if_it_has_cost_a_single_member_its_quorum() {
+    for (count, down, advice) in [
+        (1, None, "etcd --force-new-cluster # alternatively, if it cannot join, restart m1 once"),
+        (3, None, "etcdctl member remove 9 #"),
+        (3, Some(2), "once the other members have a quorum again"),
+    ] {
+        let mut observed = healthy_of(count);
+        observed.lists(|list| list.push(Member { id: 9, ..Member::default() }));
+        if let Some(number) = down {
+            observed.close(number, "connection refused");
+        }
+
+        let found = judge(&observed).into_iter().find(|found| found.cause.code == "never-started").unwrap();
+        assert!(found.next.contains(advice), "{}", found.next);
+        assert_eq!(found.next.contains("--force-new-cluster"), count == 1);
+    }
+}
+
+#[test]
 fn broken_links_between_different_members_stay_apart() {
     let mut observed = healthy_of(5);
     observed.peers(&[[1, 2], [3, 4]]);

@@ -41,7 +41,9 @@ pub static CAUSES: &[Cause] = &[
         about: "A voting member counts towards quorum as soon as `etcdctl member add` succeeds. Until it starts, it \
                 has the same effect as a failed member.",
         remedy: "Start the member with `--initial-cluster-state existing` and the `--initial-cluster` value that \
-                 `etcdctl member add` printed. Alternatively, remove it with `etcdctl member remove`.",
+                 `etcdctl member add` printed. Alternatively, remove it with `etcdctl member remove`. \
+                 Without a quorum that fails. If the cluster had a single member, restart that one once with \
+                 `--force-new-cluster`.",
         brings: &["no-leader", "one-from-standstill", "even-voters"],
     },
     Cause {
@@ -182,10 +184,29 @@ fn first_start(observed: &Observed, member: &Member) -> String {
     let cluster = shell_word(cluster.join(","));
     format!(
         "etcd --name NAME --initial-cluster-state existing --initial-cluster {cluster} \
-         # on its machine, with an empty --data-dir and its own URLs\n\
-         etcdctl member remove {:x} # alternatively, remove the member that was added",
-        member.id
+         # on its machine, with an empty --data-dir and its own URLs\n{}",
+        undo_addition(observed, member)
     )
+}
+
+/// A removal needs a quorum. A forced start loses nothing only if no other voter has ever run.
+fn undo_addition(observed: &Observed, added: &Member) -> String {
+    let remove =
+        format!("etcdctl member remove {:x} # alternatively, remove the member that was added", added.id);
+    let (voters, running) = observed.voters(Observed::runs);
+    if types::quorum::is_reached(running, voters) {
+        return remove;
+    }
+
+    let has_run = |member: &&Member| !member.is_learner && !member.name.is_empty();
+    match observed.roster().iter().filter(has_run).collect::<Vec<_>>()[..] {
+        [only] => format!(
+            "etcd --force-new-cluster # alternatively, if it cannot join, restart {} once with this flag and its usual \
+             ones, which removes all other members",
+            observed.name(only.id)
+        ),
+        _ => format!("{remove}, once the other members have a quorum again"),
+    }
 }
 
 fn removed(observed: &Observed) -> Vec<Finding> {

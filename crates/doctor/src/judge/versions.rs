@@ -12,6 +12,9 @@ use crate::state::Product;
 /// in the v3 backend). Upgrading to 3.6 from an earlier release can bring back removed members.
 const REPAIRED: (u32, u32, u32) = (3, 5, 26);
 
+/// The ignored setting that a member reports if its stored peer URLs differ from the advertised ones.
+const PEER_URLS: &str = "initial-advertise-peer-urls";
+
 pub static CAUSES: &[Cause] = &[
     Cause {
         code: "upgrade-blocked",
@@ -63,12 +66,14 @@ pub static CAUSES: &[Cause] = &[
     },
     Cause {
         code: "setting-ignored",
-        title: "a configuration file overrides a flag or an environment variable",
+        title: "a member ignores a flag or an environment variable",
         depth: Depth::Metrics,
         about: "A member with `--config-file` ignores all other settings. If the data directory is among them, the \
-                member may serve other data than you intended. Only retcd members report this.",
+                member may serve other data than you intended. A single member also reports a stored peer URL \
+                that differs from `--initial-advertise-peer-urls`, because a new member could not reach it there. \
+                Only retcd members report this.",
         remedy: "Remove the flag or variable. If you want its value, set the key that the server log names in the \
-                 file. Then restart the member.",
+                 file. Then restart the member. Correct a stored peer URL with `etcdctl member update`.",
         brings: &[],
     },
 ];
@@ -81,6 +86,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(downgrade(observed));
     found.extend(settings(observed));
     found.extend(ignored_settings(observed));
+    found.extend(stale_peer_urls(observed));
     found.extend(old_patch_releases(observed));
     found
 }
@@ -188,7 +194,8 @@ pub(crate) fn downgrade(observed: &Observed) -> Option<Finding> {
 fn ignored_settings(observed: &Observed) -> impl Iterator<Item = Finding> {
     observed.samples().filter_map(|(name, server, samples)| {
         let ignored = samples.last.by("retcd_ignored_setting_info", "setting");
-        let ignored: Vec<_> = ignored.into_keys().map(str::to_owned).collect();
+        let ignored: Vec<_> =
+            ignored.into_keys().filter(|setting| *setting != PEER_URLS).map(str::to_owned).collect();
         if ignored.is_empty() {
             return None;
         }
@@ -196,6 +203,22 @@ fn ignored_settings(observed: &Observed) -> impl Iterator<Item = Finding> {
         let text = format!("ignores {}, and uses other values from its configuration file", list(&ignored));
         let next =
             format!("etcdctl doctor --explain setting-ignored\n{}", machine::log(observed, server.endpoint));
+        Some(Finding::warning("setting-ignored", text, next).of(name))
+    })
+}
+
+fn stale_peer_urls(observed: &Observed) -> impl Iterator<Item = Finding> {
+    observed.samples().filter_map(|(name, server, samples)| {
+        if !samples.last.by("retcd_ignored_setting_info", "setting").contains_key(PEER_URLS) {
+            return None;
+        }
+
+        let member = observed.roster().iter().find(|member| member.id == server.id)?;
+        let text = format!("ignores --{PEER_URLS}, and a new member would dial {}", list(&member.peer_urls));
+        let next = format!(
+            "etcdctl member update {:x} --peer-urls URL # with its current peer URL, before you add a member",
+            member.id
+        );
         Some(Finding::warning("setting-ignored", text, next).of(name))
     })
 }

@@ -8,7 +8,6 @@ use telemetry::metrics::{Exposition, Families};
 use types::MemberId;
 
 use super::Metrics;
-use crate::config::ignored::Ignored;
 use crate::config::rollback;
 
 /// A way to compare the data of members.
@@ -25,7 +24,7 @@ pub(super) struct State {
     suspects: BTreeMap<Check, Vec<MemberId>>,
     comparisons: BTreeMap<MemberId, Comparison>,
     rollback_changes: Vec<rollback::Change>,
-    ignored_settings: Vec<Ignored>,
+    ignored_settings: Vec<String>,
 }
 
 impl Metrics {
@@ -33,8 +32,8 @@ impl Metrics {
         self.migration.lock().rollback_changes = changes;
     }
 
-    pub(crate) fn set_ignored_settings(&self, ignored: &[Ignored]) {
-        self.migration.lock().ignored_settings = ignored.to_vec();
+    pub(crate) fn set_ignored_settings(&self, settings: Vec<String>) {
+        self.migration.lock().ignored_settings = settings;
     }
 
     /// Returns the latest comparison with each peer.
@@ -100,8 +99,8 @@ impl State {
         }
 
         let family = Families::IGNORED_SETTING;
-        for ignored in &self.ignored_settings {
-            out.value(family.name, family.kind, family.help, &[("setting", &ignored.source)], 1.0);
+        for setting in &self.ignored_settings {
+            out.value(family.name, family.kind, family.help, &[("setting", setting)], 1.0);
         }
     }
 }

@@ -19,6 +19,7 @@ mod pipeline;
 mod restart;
 pub(crate) mod run_error;
 mod shipper;
+pub(crate) mod stale_peer_urls;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -235,6 +236,7 @@ pub(crate) fn start_with(
         lock_wait,
     )?;
     warn_of_proxies(&dialer, &parts);
+    stale_peer_urls::warn(&parts.shared.cluster(), parts.member_id, &options.bootstrap.advertise_peer_urls);
 
     let is_checked = checked.is_some();
     let directory = checked.unwrap_or(settings).with_parts(&*disk, &options.bootstrap, &parts);

@@ -265,7 +265,7 @@ impl Families {
         name: "retcd_ignored_setting_info",
         kind: Kind::Gauge,
         labels: &["setting"],
-        help: "Always 1. There is one series for each flag or environment variable that the configuration file has overridden with another value.",
+        help: "Always 1. There is one series for each flag or environment variable that the configuration file has overridden with another value, and one for initial-advertise-peer-urls if the stored peer URLs of a single member differ.",
     };
 
     /// A gauge that only a member exports.

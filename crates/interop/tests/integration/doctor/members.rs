@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use interop::cluster::{Cluster, ctl, eventually, status};
-use interop::programs::{subject_as, upstream};
+use interop::programs::{subject, subject_as, upstream};
 use interop::proxy::{Link, Net};
 
 use crate::doctor::{examine, expect, expect_well, programs, run, urls};
@@ -67,6 +67,23 @@ fn members_that_were_added_and_left() -> anyhow::Result<()> {
         expect(&first, &[], "never-started")?;
     }
     Ok(())
+}
+
+#[test]
+fn a_stale_peer_url_of_a_single_member_is_reported_until_it_is_updated() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&subject()], &[])?;
+    let member = &mut cluster.members[0];
+    let moved = format!("http://{}", member.peer_authority().replace("127.0.0.1", "localhost"));
+    member.stop()?;
+    member.add_args(&["--initial-advertise-peer-urls", &moved]);
+    member.run()?;
+    expect(&member.client_url(), &[], "setting-ignored")?;
+
+    let records = crate::support::records(member);
+    let command = records.iter().find_map(|record| record["command"].as_str()).unwrap_or_default();
+    ensure!(command.starts_with("etcdctl member update "), "{}", member.log_tail());
+    ctl(member).run(&command.split(' ').skip(1).collect::<Vec<_>>())?.success()?;
+    expect_well(&member.client_url(), &[]).map(drop)
 }
 
 #[test]

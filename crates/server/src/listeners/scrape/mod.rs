@@ -8,11 +8,13 @@ use api::http::HealthCounters;
 use proto::etcdserverpb::AlarmType;
 use proto::retcdpb::member_report::Quarantine;
 
-use crate::config::rollback;
+use crate::config::url::texts;
+use crate::config::{Config, rollback};
 use crate::metrics::Metrics;
 use crate::metrics::grpc::MethodCounts;
 use crate::metrics::kinds::{CALL, Histogram};
 use crate::node::{Node, report};
+use crate::start::stale_peer_urls;
 
 /// Returns the body of `/metrics`.
 pub fn metrics(node: &Node, calls: &api::grpc::Metrics, health: &HealthCounters) -> String {
@@ -81,10 +83,20 @@ fn refresh(node: &Node, metrics: &Metrics) {
     if let Some(config) = parts.config.get() {
         let release = report::rollback_release(node).unwrap_or(config.compat_version);
         metrics.set_rollback_changes(rollback::changes_for(config, release));
-        metrics.set_ignored_settings(&config.ignored);
+        metrics.set_ignored_settings(ignored_settings(node, config));
     }
     refresh_cluster(node, metrics);
     prefix_quotas::refresh(node, metrics);
+}
+
+fn ignored_settings(node: &Node, config: &Config) -> Vec<String> {
+    let mut settings: Vec<_> = config.ignored.iter().map(|ignored| ignored.source.clone()).collect();
+
+    let advertised = texts(&config.advertise_peer_urls);
+    if stale_peer_urls::find(&node.shared().cluster(), node.id(), &advertised).is_some() {
+        settings.push(stale_peer_urls::SETTING.to_owned());
+    }
+    settings
 }
 
 fn refresh_cluster(node: &Node, metrics: &Metrics) {
