@@ -45,8 +45,8 @@ pub enum StepError {
     /// The leader's commit index covers entries that this member once acknowledged but no longer has: its WAL was
     /// truncated, lost or replaced. The member must stop.
     #[error(
-        "raft: commit index {commit} from {from:x} is greater than the last Raft log index {last}: \
-         was the log of this member corrupted, truncated or lost?"
+        "raft: commit index {commit} from {from:x} covers entries that this member acknowledged but no longer has \
+         (its last index is {last}): was the log of this member corrupted, truncated or lost?"
     )]
     LostEntries {
         /// The sender's member ID.
@@ -74,6 +74,9 @@ pub(crate) struct Receiver {
     pub(crate) term: u64,
     /// The last index of the Raft log.
     pub(crate) last: u64,
+    /// The member knows that it has acknowledged no entry to a leader after this term. A heartbeat's commit index covers
+    /// only entries that the receiver has acknowledged to the sender, so it must be 0 in a later term.
+    pub(crate) acknowledged_through: u64,
     /// Whether the receiving member is the leader. If so, it rejects a follower's acknowledgement of an index above
     /// `last`. A member that is no longer the leader must tolerate such an acknowledgement: as leader, it may have
     /// sent entries before its own fsync and then lost them in a crash.
@@ -82,7 +85,7 @@ pub(crate) struct Receiver {
 
 /// Rejects messages that would make the `raft` crate panic or misbehave.
 pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepError> {
-    let Receiver { term, last, is_leader } = receiver;
+    let Receiver { term, last, acknowledged_through, is_leader } = receiver;
     use MessageType as Kind;
     let refuse = |reason| {
         let kind = message.msg_type as i32;
@@ -105,6 +108,7 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
         return Err(StepError::JointChange { from: message.from, index: entry.index });
     }
 
+    let acknowledged_at_most = if message.term > acknowledged_through { 0 } else { last };
     match message.msg_type {
         Kind::MsgHup | Kind::MsgBeat | Kind::MsgUnreachable | Kind::MsgSnapStatus | Kind::MsgCheckQuorum => {
             return Err(StepError::Local);
@@ -141,7 +145,7 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
                 return refuse("the sender acknowledges entries that are not in this leader's Raft log");
             }
         }
-        Kind::MsgHeartbeat if message.term >= term && message.commit > last => {
+        Kind::MsgHeartbeat if message.term >= term && message.commit > acknowledged_at_most => {
             return Err(StepError::LostEntries { from: message.from, commit: message.commit, last });
         }
         Kind::MsgSnapshot => {
@@ -177,7 +181,8 @@ mod tests {
         for (index, reject, is_valid) in [(9, false, true), (10, false, false), (10, true, true)] {
             let msg_type = MessageType::MsgAppendResponse;
             let message = Message { msg_type, from: 2, term: 3, index, reject, ..Default::default() };
-            assert_eq!(check(&message, Receiver { term: 3, last: 9, is_leader: true }).is_ok(), is_valid);
+            let leader = Receiver { term: 3, last: 9, acknowledged_through: 2, is_leader: true };
+            assert_eq!(check(&message, leader).is_ok(), is_valid);
         }
     }
 }

@@ -40,6 +40,7 @@ use crate::receipts;
 use crate::store::Store;
 use crate::unsynced::UnsyncedWrites;
 use crate::wal_health::{Observation, WalHealth, WalMonitor};
+use abstention::Abstention;
 
 /// The Raft state machine of one member.
 pub struct Consensus {
@@ -76,8 +77,11 @@ pub struct Consensus {
     early_election: Option<EarlyElection>,
     /// See [`Consensus::early_term`].
     early_term: u64,
-    /// See [`Consensus::abstains_through`].
-    lost_term: Option<u64>,
+    /// The stored term at the start.
+    first_term: u64,
+    /// The last term in which this member has acknowledged entries since the start, or 0.
+    acknowledged_term: u64,
+    abstention: Abstention,
     injected: Injected<Bug>,
 }
 
@@ -85,6 +89,8 @@ pub struct Consensus {
 enum Bug {
     EarlyAcknowledgements,
     RepeatedReadContexts,
+    ReceiptsAcknowledge,
+    ReadShortcutWithoutQuorum,
 }
 
 /// The last leadership transfer that this member started. It counts as recent for two election timeouts.
@@ -138,7 +144,9 @@ impl Consensus {
             fast_failover: false,
             early_election: None,
             early_term: 0,
-            lost_term: None,
+            first_term: hard_state.term,
+            acknowledged_term: 0,
+            abstention: Abstention::default(),
             injected: Injected::NONE,
         })
     }
@@ -250,12 +258,30 @@ impl Consensus {
         self.injected = Injected::new(Bug::EarlyAcknowledgements);
     }
 
+    /// Makes this member, when it is the leader, count receipts as acknowledgements. This is a deliberate bug, like
+    /// [`Consensus::plant_early_acknowledgements`].
+    #[doc(hidden)]
+    pub fn plant_acknowledging_receipts(&mut self) {
+        self.injected = Injected::new(Bug::ReceiptsAcknowledge);
+    }
+
+    /// Makes this member, when it is the leader, take a voter's ReadIndex request as a confirmation in a cluster of any
+    /// size. This is a deliberate bug, like [`Consensus::plant_early_acknowledgements`].
+    #[doc(hidden)]
+    pub fn plant_read_shortcut_without_quorum(&mut self) {
+        self.injected = Injected::new(Bug::ReadShortcutWithoutQuorum);
+    }
+
     /// Processes a message from a peer.
     pub fn step(&mut self, message: raftpb::Message) -> Result<(), StepError> {
         self.waiver.observe(&message);
         let message = message_to_crate(message)?;
-        let receiver =
-            Receiver { term: self.node.term(), last: self.last_index(), is_leader: self.is_leader() };
+        let receiver = Receiver {
+            term: self.node.term(),
+            last: self.last_index(),
+            acknowledged_through: self.first_term.max(self.acknowledged_term),
+            is_leader: self.is_leader(),
+        };
         if let Err(error) = check(&message, receiver) {
             if matches!(error, StepError::LostEntries { .. }) {
                 self.note_lost_entries(&message);
@@ -306,7 +332,17 @@ impl Consensus {
             MessageType::MsgAppendResponse if is_leader && receipts::is_superseded(&self.node, &message) => {
                 Ok(())
             }
+            // The stored entries may be those of an earlier leader, on a disk that was reverted. The next append shows
+            // whether they match, and brings the commit index too.
+            MessageType::MsgHeartbeat if message.term > self.acknowledged_term.max(self.node.last_term()) => {
+                message.commit = 0;
+                self.node.step(message)
+            }
             MessageType::MsgHeartbeatResponse if is_leader => {
+                if self.injected.is(Bug::ReceiptsAcknowledge) && message.index > 0 {
+                    let msg_type = MessageType::MsgAppendResponse;
+                    self.node.step(eraftpb::Message { msg_type, ..message.clone() })?;
+                }
                 receipts::accept(&mut self.node, &message);
                 self.node.step(message)
             }
@@ -448,6 +484,10 @@ impl Consensus {
     fn convert_ready(&mut self, taken: &mut raft::Ready) -> Ready {
         let mut messages = taken.take_messages();
         let mut held = taken.take_persisted_messages();
+        if let Some(acknowledgement) = held.iter().rfind(|message| is_acknowledgement(message)) {
+            self.acknowledged_term = acknowledgement.term;
+        }
+
         if self.max_unsynced_bytes > 0 && (taken.must_sync() || !self.unsynced.is_empty()) {
             self.send_before_fsync(&mut held, &mut messages);
         }
@@ -654,6 +694,11 @@ impl Consensus {
             self.release_reads();
         }
     }
+}
+
+/// A response without an index only tells an outdated leader the current term.
+fn is_acknowledgement(message: &eraftpb::Message) -> bool {
+    message.msg_type == MessageType::MsgAppendResponse && !message.reject && message.index > 0
 }
 
 fn convert_messages(mut messages: Vec<eraftpb::Message>) -> Vec<raftpb::Message> {

@@ -11,8 +11,8 @@
 //! messages ([`StepError`]), translates configuration change types, delays reads until the term has a committed entry,
 //! and removes the crate's extra fields from outgoing messages.
 //!
-//! It adds two things to Raft. [`Consensus::report_down`] starts an election without waiting for the election timeout,
-//! and [`Consensus::take_committed_ahead`] returns committed entries before they are durable in the local WAL.
+//! `docs/develop/invariants.md` lists every change that retcd makes to Raft, with its assumption and its test. Add a row
+//! there for each new one.
 //!
 //! **Source**: etcd raft v3.5 to v3.7 for behaviour on the wire; the `raft` crate 0.7.0.
 

@@ -196,6 +196,7 @@ impl Machine {
                 self.consensus.read_index(context);
             }
             Event::Campaign => self.consensus.campaign(),
+            Event::AllowVotesFor(leader) => self.consensus.allow_votes_for(leader.0),
             Event::TransferLeader(to) => self.consensus.transfer_leader(to.0),
             Event::PeerUnreachable(peer) => self.consensus.report_unreachable(peer.0),
             Event::PeerDown(peer) => self.consensus.report_down(peer.0),

@@ -5,34 +5,59 @@
 //! only leaders after T. Such a leader has every committed entry, and so does this member once it has an entry of that
 //! leader's term.
 //!
-//! With fewer than two other voters, no leader can be elected without this member, so it does not abstain.
+//! This assumes that the leader of T is recent: the member had not gone beyond term T + 1 before the loss. Otherwise it
+//! can follow a leader that it had already seen replaced, which takes two former leaders that were both paused.
+//!
+//! The stored membership is as outdated as the entries, so neither the sender nor the number of voters is judged by it:
+//! - Only a sole voter does not abstain. It commits every addition itself, so another leader has another history.
+//! - Two voters elect no leader without this member. If the leader of T itself reports that they are the only voters, no
+//!   later leader has existed, and the member votes for that leader.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 
+#[derive(Debug, Default)]
+pub(super) struct Abstention {
+    /// See [`Consensus::abstains_through`].
+    term: Option<u64>,
+    /// See [`Consensus::loss_shown_by`].
+    shown_by: Option<u64>,
+    /// See [`Consensus::allow_votes_for`].
+    candidate: Option<u64>,
+}
+
 #[doc(hidden)]
 impl Consensus {
     /// Makes a member that has just started abstain until it has an entry of a term after `term`.
     pub fn abstain_through(&mut self, term: u64) {
-        self.lost_term = self.lost_term.max(Some(term));
+        self.abstention.term = self.abstention.term.max(Some(term));
     }
 
     /// Returns the term in which this member was shown to have lost entries, as long as it abstains. After
     /// [`crate::StepError::LostEntries`], the caller must store it for the next start.
     pub fn abstains_through(&self) -> Option<u64> {
-        self.lost_term.filter(|term| self.node.last_term() <= *term)
+        self.abstention.term.filter(|term| self.node.last_term() <= *term)
     }
 
-    /// Handles a heartbeat whose commit index is beyond the Raft log. An unknown sender proves nothing, because it may have
-    /// another history.
-    pub(super) fn note_lost_entries(&mut self, heartbeat: &Message) {
-        let members = self.conf_state();
-        let is_known = members.voters.contains(&heartbeat.from) || members.learners.contains(&heartbeat.from);
-        let other_voters = members.voters.iter().filter(|id| **id != self.node.id()).count();
+    /// Returns the leader of the term [`Consensus::abstains_through`], if it has shown the loss since the start.
+    pub fn loss_shown_by(&self) -> Option<u64> {
+        self.abstention.shown_by
+    }
 
-        if is_known && other_voters >= 2 {
-            self.abstain_through(heartbeat.term);
+    /// Lets an abstaining member vote for the leader that has shown the loss. Call this only if that leader lists itself
+    /// and this member as the only voters.
+    pub fn allow_votes_for(&mut self, leader: u64) {
+        self.abstention.candidate = Some(leader);
+    }
+
+    /// Handles a heartbeat that counts on lost entries.
+    pub(super) fn note_lost_entries(&mut self, heartbeat: &Message) {
+        let is_sole_voter = self.conf_state().voters == [self.node.id()];
+
+        if !is_sole_voter && self.abstention.term <= Some(heartbeat.term) {
+            self.abstention =
+                Abstention { term: Some(heartbeat.term), shown_by: Some(heartbeat.from), candidate: None };
         }
     }
 
@@ -58,8 +83,15 @@ impl Consensus {
             })?;
         }
 
-        let is_about_election =
-            matches!(message.msg_type, MsgRequestPreVote | MsgRequestVote | MsgTimeoutNow);
-        Ok(!is_about_election && message.term.max(self.node.term()) > lost_term)
+        let is_allowed = match message.msg_type {
+            MsgRequestPreVote | MsgRequestVote if self.abstention.candidate == Some(message.from) => {
+                // The election timer is stopped, so the refusal to vote against the last leader would never end.
+                self.node.forget_leader();
+                true
+            }
+            MsgRequestPreVote | MsgRequestVote | MsgTimeoutNow => false,
+            _ => true,
+        };
+        Ok(is_allowed && message.term.max(self.node.term()) > lost_term)
     }
 }

@@ -77,7 +77,8 @@ impl Consensus {
     fn is_quorum_with(&self, other: u64) -> bool {
         let voters = &self.conf_state().voters;
         let own = self.node.id();
-        (2..=3).contains(&voters.len()) && other != own && voters.contains(&own) && voters.contains(&other)
+        let are_two_enough = voters.len() <= 3 || self.injected.is(Bug::ReadShortcutWithoutQuorum);
+        are_two_enough && other != own && voters.contains(&own) && voters.contains(&other)
     }
 
     /// Processes the requests that waited for the first commit of the term, or drops them if leadership was lost.

@@ -1,9 +1,11 @@
 //! The file `member/lost-entries`, which records that a leader has shown this member to lack entries that it acknowledged.
 //!
 //! ```text
-//! retcd-lost-entries 1
-//! <the leader's term> <a random number for the override>
+//! retcd-lost-entries 2
+//! <the leader's term> <a random number for the override> <the leader's ID>
 //! ```
+//!
+//! Version 1 lacks the leader's ID.
 //!
 //! The files are sound, and an operator may have reverted them on purpose, so nothing is replaced. The member is admitted,
 //! and takes no part in elections until it has caught up. etcd ignores the file.
@@ -12,13 +14,14 @@ use std::io;
 use std::path::Path;
 
 use env::{Disk, small_file};
+use types::MemberId;
 
 use super::{Directory, State};
 use crate::log;
 
 const FILE_NAME: &str = "lost-entries";
-const FIRST_LINE: &str = "retcd-lost-entries 1\n";
-const MAX_BYTES: usize = 64;
+const FORMAT: &str = "retcd-lost-entries";
+const MAX_BYTES: usize = 128;
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +29,8 @@ pub struct LostEntries {
     /// The term of the leader that has shown the loss.
     pub term: u64,
     pub nonce: u32,
+    /// That leader, unless the file has version 1.
+    pub leader: Option<MemberId>,
 }
 
 impl LostEntries {
@@ -46,7 +51,9 @@ impl LostEntries {
             return None;
         };
 
-        if is_enabled && directory.state == State::Continued && !directory.overrides.contains(&lost.token()) {
+        // A sole voter has no other leader to wait for.
+        let may_abstain = is_enabled && directory.state == State::Continued && !directory.is_sole_voter();
+        if may_abstain && !directory.overrides.contains(&lost.token()) {
             return Some(lost);
         }
 
@@ -63,7 +70,11 @@ impl LostEntries {
             return Ok(());
         }
 
-        let text = format!("{FIRST_LINE}{} {:08x}\n", self.term, self.nonce);
+        let Self { term, nonce, leader } = self;
+        let text = match leader {
+            Some(leader) => format!("{FORMAT} 2\n{term} {nonce:08x} {leader}\n"),
+            None => format!("{FORMAT} 1\n{term} {nonce:08x}\n"),
+        };
         small_file::replace(disk, &member_dir.join(FILE_NAME), text.as_bytes())
     }
 
@@ -94,8 +105,13 @@ impl LostEntries {
 
     fn load(disk: &dyn Disk, member_dir: &Path) -> Option<Self> {
         let text = small_file::read_text(disk, &member_dir.join(FILE_NAME), MAX_BYTES)?;
-        let (term, nonce) = text.strip_prefix(FIRST_LINE)?.strip_suffix('\n')?.split_once(' ')?;
-        Some(Self { term: term.parse().ok()?, nonce: u32::from_str_radix(nonce, 16).ok()? })
+        let fields: Vec<_> = text.strip_suffix('\n')?.split([' ', '\n']).collect();
+        let (term, nonce, leader) = match fields[..] {
+            [FORMAT, "1", term, nonce] => (term, nonce, None),
+            [FORMAT, "2", term, nonce, leader] => (term, nonce, Some(leader.parse().ok()?)),
+            _ => return None,
+        };
+        Some(Self { term: term.parse().ok()?, nonce: u32::from_str_radix(nonce, 16).ok()?, leader })
     }
 }
 
@@ -105,9 +121,15 @@ mod tests {
     use super::*;
 
     const VERSION_1: &str = include_str!("../../tests/data/lost-entries-1");
+    const VERSION_2: &str = include_str!("../../tests/data/lost-entries-2");
 
     #[test]
-    fn version_1_is_kept_until_its_own_token_overrides_it() {
+    fn each_version_is_kept_until_its_own_token_overrides_it() {
+        check_version(VERSION_1, None);
+        check_version(VERSION_2, Some(MemberId(0x8e9e_05c5_2164_694d)));
+    }
+
+    fn check_version(text: &str, leader: Option<MemberId>) {
         let disk = env::sim::SimDisk::new();
         let dir = Path::new("member");
         let resume = |token: &str| {
@@ -116,11 +138,11 @@ mod tests {
         };
         disk.create_dir_all(dir, 0o700).unwrap();
 
-        let first = LostEntries { term: 7, nonce: 0x00c0_ffee };
+        let first = LostEntries { term: 7, nonce: 0x00c0_ffee, leader };
         let second = LostEntries { nonce: 1, ..first };
         first.record(&disk, dir).unwrap();
         second.record(&disk, dir).unwrap();
-        assert_eq!(small_file::read_text(&disk, &dir.join(FILE_NAME), MAX_BYTES).unwrap(), VERSION_1);
+        assert_eq!(small_file::read_text(&disk, &dir.join(FILE_NAME), MAX_BYTES).unwrap(), text);
 
         assert_eq!(resume("lost-entries"), Some(first));
         assert_eq!(resume("lost-entries-00c0ffee"), None);

@@ -20,6 +20,7 @@ mod local_address;
 mod lost_entries;
 mod notice;
 mod origin;
+mod recovered;
 mod survey;
 #[cfg(test)]
 mod tests;

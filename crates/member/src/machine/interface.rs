@@ -85,6 +85,8 @@ pub enum Event {
     ReadIndex(u64),
     /// Starts an election immediately.
     Campaign,
+    /// See [`consensus::Consensus::allow_votes_for`].
+    AllowVotesFor(MemberId),
     /// Transfers leadership to another voter.
     TransferLeader(MemberId),
     /// Messages to this peer cannot be delivered.

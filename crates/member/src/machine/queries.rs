@@ -48,6 +48,11 @@ impl Machine {
         self.consensus.abstains_through()
     }
 
+    /// See [`consensus::Consensus::loss_shown_by`].
+    pub fn loss_shown_by(&self) -> Option<MemberId> {
+        self.consensus.loss_shown_by().map(MemberId)
+    }
+
     /// Returns the Raft configuration.
     pub fn conf_state(&self) -> ConfState {
         self.consensus.conf_state().clone()

@@ -9,6 +9,7 @@
 //! | A rival leader | The peer transport. The health task ends the report when it is too old |
 //! | A damaged WAL segment | The scrub thread |
 //! | An abandoned compaction | The compaction thread |
+//! | The only other voter of an abstaining member | The task that watches the abstention |
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -44,6 +45,8 @@ pub(crate) struct Health {
     damaged_segment: Mutex<Option<SegmentName>>,
     /// The revision of the last compaction that stopped at a damaged page.
     pub abandoned_compaction: watch::Sender<i64>,
+    /// The leader that has shown a loss of entries, once it has reported that it is the only other voter.
+    pub only_other_voter: OnceLock<MemberId>,
 }
 
 #[derive(Debug, Default)]

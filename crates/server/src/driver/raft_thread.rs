@@ -58,6 +58,8 @@ pub struct RaftThread {
     pub inbox: Arc<Inbox>,
     pub(crate) settings: Settings,
     pub(crate) leader_priority: u32,
+    /// Whether the data were ever restored or forced.
+    pub(crate) is_recovered: bool,
     /// Holds the stored membership.
     pub(crate) shared: Arc<apply::Shared>,
     pub(crate) catch_up: CatchUpHandle,
@@ -83,6 +85,7 @@ impl RaftThread {
             transport: self.transport,
             inbox: self.inbox,
             leader_priority: self.leader_priority,
+            is_recovered: self.is_recovered,
             shared: self.shared,
             catch_up: self.catch_up,
             heartbeat: self.heartbeat,
@@ -117,6 +120,7 @@ struct RaftLoop {
     transport: peer::Transport,
     inbox: Arc<Inbox>,
     leader_priority: u32,
+    is_recovered: bool,
     shared: Arc<apply::Shared>,
     catch_up: CatchUpHandle,
     heartbeat: Duration,
@@ -238,6 +242,10 @@ impl RaftLoop {
     fn tick(&mut self, now: Instant) -> Result<(), RaftError> {
         let member::Progress { applied, log: (first_index, _), .. } = self.member.progress();
         self.inbox.tick(applied + 1 < first_index);
+
+        if let Some(leader) = self.common.progress.health.only_other_voter.get().copied() {
+            self.step(Event::AllowVotesFor(leader))?;
+        }
 
         let was_silent = self.member.is_silent();
         self.step(Event::Tick(self.facts()))?;
@@ -417,8 +425,10 @@ impl RaftLoop {
                     }
                     Action::PauseLeases => self.common.progress.leases.pause(self.heartbeat),
                     Action::QuorumHeard(heard) => self.common.progress.leases.quorum_heard(heard),
+                    // Only a sole voter does not abstain, and it ignores a sender that it does not know.
                     Action::Dropped(error @ StepError::LostEntries { from, .. })
-                        if self.member.peers().any(|peer| peer.0 == from) =>
+                        if self.member.abstains_through().is_some()
+                            || self.member.peers().any(|peer| peer.0 == from) =>
                     {
                         return Err(RaftError::LostEntries(error));
                     }
@@ -442,8 +452,20 @@ impl RaftLoop {
         log::warn!("the leader counts on entries that this member no longer has", "reason-code" => "lost-entries");
         let Some(term) = self.member.abstains_through() else { return };
         let Some(member_dir) = self.common.progress.health.member_dir() else { return };
+        let Some(leader) = self.member.loss_shown_by() else { return };
 
-        let lost = LostEntries { term, nonce: OsRandom.next_u64() as u32 };
+        // A restore clears the members' client URLs, and a forced start removes the members.
+        let cluster = self.shared.cluster();
+        let has_run = cluster.member(leader).is_some_and(|member| !member.attributes.client_urls.is_empty());
+        if self.is_recovered && !has_run {
+            log::warn!(
+                "this member's data were once restored or forced, and it has not seen that leader run since; if the \
+                 leader belongs to the former cluster, stop it",
+                "leader-member-id" => leader);
+            return;
+        }
+
+        let lost = LostEntries { term, nonce: OsRandom.next_u64() as u32, leader: Some(leader) };
         if let Err(error) = lost.record(&*self.common.disk, member_dir) {
             log::error!("failed to record the lost entries for the next start", "error" => error.to_string());
         }

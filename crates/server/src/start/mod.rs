@@ -386,6 +386,7 @@ fn assemble(
         inbox: peers.inbox.clone(),
         settings,
         leader_priority: options.leader_priority,
+        is_recovered: directory.record_recovery(&*common.disk, &setup.member_dir()),
         shared: parts.shared.clone(),
         heartbeat: setup.heartbeat,
         common: common.clone(),

@@ -71,3 +71,68 @@ fn a_reverted_member_completes_a_quorum_only_with_its_override() -> anyhow::Resu
     reverted.run()?;
     await_keys(reverted, 3)
 }
+
+/// The image has three voters, and knows neither the next leader nor that it is the only other voter.
+#[test]
+fn one_of_two_voters_catches_up_from_a_leader_that_its_image_lacks() -> anyhow::Result<()> {
+    let flags = ["--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start(&[&subject(), &subject(), &subject()], &flags)?;
+    cluster.move_leader(1)?;
+    cluster.members[0].stop()?;
+    take_image(&cluster.members[0])?;
+    cluster.members[0].run()?;
+
+    // This leader outlasts the restart of its only follower.
+    let leader = cluster.join(&oracle(), &[], &[flags[0], "--election-timeout=7000"])?;
+    cluster.members[leader].wait_serving()?;
+    cluster.settle()?;
+    cluster.move_leader(leader)?;
+    for number in [1, 2] {
+        let id = status(&cluster.members[number])?.header.unwrap_or_default().member_id;
+        ctl(&cluster.members[leader]).run(&["member", "remove", &format!("{id:x}")])?.success()?;
+        cluster.members[number].wait_end(WAIT_TIMEOUT)?;
+    }
+
+    let [reverted, .., leader] = &mut cluster.members[..] else { unreachable!() };
+    put(reverted, 3)?;
+    reverted.kill()?;
+    revert(reverted)?;
+    reverted.spawn()?;
+    ends_with(reverted, &["truncated or lost?"])?;
+    ensure!(reverted.data_dir().join("member/lost-entries").exists());
+
+    eventually("the leader steps down", || Ok(status(leader)?.leader == 0))?;
+    reverted.run()?;
+    await_keys(reverted, 3)
+}
+
+#[test]
+fn the_leader_of_the_former_cluster_does_not_make_restored_members_abstain() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&oracle(), &subject(), &subject()], &["--election-timeout=5000"])?;
+    // Its term stays above those of the restored cluster.
+    [1, 2, 0].repeat(3).into_iter().try_for_each(|number| cluster.move_leader(number))?;
+    put(&cluster.members[0], 3)?;
+    cluster.settle()?;
+    let file = save(&cluster.members[0])?;
+
+    cluster.members[0].pause()?;
+    for number in [1, 2] {
+        cluster.members[number].kill()?;
+        cluster.members[number].add_args(&["--election-timeout=1000"]);
+        restore(&cluster, number, &file)?;
+    }
+
+    let [former_leader, restored @ ..] = &mut cluster.members[..] else { unreachable!() };
+    start_all(restored)?;
+    restored[1].stop()?;
+    restored[1].run()?;
+    former_leader.resume()?;
+    for member in restored.iter_mut() {
+        ends_with(member, &["truncated or lost?"])?;
+        ensure!(!member.data_dir().join("member/lost-entries").exists());
+    }
+
+    former_leader.kill()?;
+    start_all(restored)?;
+    await_keys(&restored[0], 3)
+}
