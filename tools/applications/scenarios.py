@@ -158,7 +158,7 @@ LOSSES_AGAINST_LAST_RELEASE = [
     # A watch that requires no leader stays silent on a cut-off member, and so does the watch of a waiting locker.
     AcceptedLoss(PORT_CUTS, [Measure.LATEST_EVENT]),
     AcceptedLoss(PORT_CUTS, [Measure.SLOWEST_CALL, Measure.LONGEST_PAUSE], programs=(Program.GO_LOCKER,)),
-    # Behind a TCP load balancer, such a watch keeps the client's connection on that member.
+    # Behind a TCP load balancer, such a watch keeps the client's connection on that member. So does HTTP/1.
     AcceptedLoss(PORT_CUTS, [Measure.FAILED_CALLS, Measure.SLOWEST_CALL, Measure.LOST_SESSIONS], (Route.HAPROXY,)),
     # A write through a single endpoint fails as early as on etcd.
     AcceptedLoss(PORT_CUTS, [Measure.FAILED_CALLS], (Route.SINGLE,), (Program.KUBERNETES,)),

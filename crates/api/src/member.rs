@@ -176,6 +176,12 @@ pub trait Member: Send + Sync + 'static {
         None
     }
 
+    /// Returns a value that delays the member's stop briefly, until it is dropped.
+    #[doc(hidden)]
+    fn delay_stop(&self) -> Option<watch::Receiver<()>> {
+        None
+    }
+
     /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.
     #[doc(hidden)]
     fn pending_write_age(&self) -> Duration {

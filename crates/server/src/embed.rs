@@ -420,6 +420,12 @@ impl Serving {
         }
 
         if is_healthy {
+            // The calls that were waiting for a lock or in an election now delete their keys.
+            let parts = running.node.parts();
+            let deleted =
+                async { tokio::time::timeout(parts.api.election_timeout, parts.stop_delays.closed()).await };
+            let _ = runtime.block_on(cancellation.run(deleted));
+
             runtime.block_on(running.node.transfer_leadership_before_stop());
         }
         running.stop();

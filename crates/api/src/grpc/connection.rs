@@ -37,6 +37,7 @@ use super::budget::WINDOW_BYTES;
 use super::call::Call;
 use super::caller::{Caller, Takeover};
 use super::half_closed::{Answers, HalfClosed};
+use super::handle::ConnectionHandle;
 use super::keepalive::{Keepalive, PingPolicy, PingReplyTimer};
 use super::leftover::Leftover;
 use super::lifecycle::{Phase, Ticket};
@@ -321,6 +322,9 @@ where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Service,
 {
+    // The client has a connection for each call, so another one may carry its watch or its waiting Lock.
+    let _kept = ConnectionHandle(shared.clone()).keep();
+
     let has_request = Rc::new(Cell::new(false));
     let request_seen = has_request.clone();
     let takeover = Takeover::default();

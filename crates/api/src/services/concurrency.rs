@@ -408,11 +408,18 @@ struct KeyGuard<M: Member> {
     member: Arc<M>,
     context: CallContext,
     key: Option<Bytes>,
+    /// A stop drops the waiting calls. Their keys would block the lock for as long as their leases are renewed.
+    stop_delay: Option<tokio::sync::watch::Receiver<()>>,
 }
 
 impl<M: Member> KeyGuard<M> {
     fn hold(member: &Arc<M>, context: &CallContext, key: &Bytes) -> Self {
-        Self { member: member.clone(), context: context.clone(), key: Some(key.clone()) }
+        Self {
+            member: member.clone(),
+            context: context.clone(),
+            key: Some(key.clone()),
+            stop_delay: member.delay_stop(),
+        }
     }
 
     fn keep(mut self) {
@@ -424,12 +431,15 @@ impl<M: Member> Drop for KeyGuard<M> {
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
         let (member, context) = (self.member.clone(), self.context.clone());
+        let stop_delay = self.stop_delay.take();
+
         // The call is being dropped, so delete the key in a separate task.
         tokio::task::spawn_local(async move {
             let delete = pb::DeleteRangeRequest { key, ..Default::default() };
             if let Err(error) = kv::delete_range(&*member, &context, delete).await {
                 tracing::warn!(%error, "failed to delete the key of an abandoned lock or election request");
             }
+            drop(stop_delay);
         });
     }
 }

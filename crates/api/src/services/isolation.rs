@@ -14,7 +14,8 @@
 //! Watches stay, as in etcd. A quiet watch could resume elsewhere only after a progress notification, which programs take for
 //! an event. So a connection is not released while it carries a waiting Lock or Campaign, or a watch or Observe that does not
 //! require a leader. Behind a load balancer, the client would renew its session on a new connection, while it waits on the old
-//! one. It would never learn that it has won a lock, and would block that lock for everybody.
+//! one. It would never learn that it has won a lock, and would block that lock for everybody. For the same reason, no HTTP/1
+//! connection is released.
 //!
 //! The member never knows whether a client has another endpoint. Every delay below is chosen so that a client with
 //! nowhere else to go keeps waiting for a quorum, and causes little work.

@@ -7,6 +7,8 @@ use api::services::methods::path;
 use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb as pb;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::support::member::{Fixture, start};
 use crate::support::{Answer, Client, Incoming, WAIT, frame, request, within};
@@ -217,6 +219,33 @@ async fn a_connection_is_released_if_its_watch_requires_a_leader() {
     assert!(watching.incoming.next::<pb::WatchResponse>().await.unwrap().created);
 
     assert!(is_released(&fixture, &client).await);
+}
+
+/// A JSON client waited for a lock on one connection, while its renewals moved to another member on a second one.
+#[tokio::test]
+async fn an_http1_connection_stays() {
+    let fixture = start();
+    let mut socket = TcpStream::connect(fixture.serving.local_addr().unwrap()).await.unwrap();
+    let put = |connection: &str| {
+        let body = r#"{"key":"a2V5"}"#;
+        let head = format!("host: x\r\nconnection: {connection}\r\ncontent-length: {}", body.len());
+        format!("POST /v3/kv/put HTTP/1.1\r\n{head}\r\n\r\n{body}")
+    };
+    socket.write_all(put("keep-alive").as_bytes()).await.unwrap();
+    WAIT.until("the put is applied", async || fixture.member.store().current_revision() == 2).await;
+
+    let client = fixture.client().await;
+    assert_eq!(
+        client.unary(path::PUT, &pb::PutRequest { key: "key".into(), ..Default::default() }).await.code(),
+        0
+    );
+    assert!(is_released(&fixture, &client).await);
+
+    // A released connection would close after the first of these.
+    socket.write_all((put("keep-alive") + &put("close")).as_bytes()).await.unwrap();
+    let mut responses = String::new();
+    within(socket.read_to_string(&mut responses)).await.unwrap();
+    assert_eq!(responses.matches("HTTP/1.1 200 OK").count(), 3, "{responses}");
 }
 
 #[tokio::test]

@@ -233,6 +233,10 @@ impl Member for Node {
         Some(&self.parts().isolation)
     }
 
+    fn delay_stop(&self) -> Option<tokio::sync::watch::Receiver<()>> {
+        Some(self.parts().stop_delays.subscribe())
+    }
+
     fn pending_write_age(&self) -> Duration {
         self.progress().pending_write_age()
     }

@@ -84,6 +84,8 @@ pub(crate) struct Inner {
     pub bounds: Arc<Bounds>,
     /// Written by `background::isolation`.
     pub isolation: Arc<Isolation>,
+    /// A stop waits briefly until all receivers are dropped.
+    pub stop_delays: watch::Sender<()>,
     /// What waits for the Raft thread and the apply thread.
     pub inbox: Arc<Inbox>,
     /// The name and client URLs that the member publishes.
@@ -308,6 +310,7 @@ impl Node {
             budget: options.memory.map(|shares| Arc::new(shares.budget())),
             bounds: Arc::new(Bounds::new(crate::memory::Shares::bounded_bytes(options.memory))),
             isolation: Arc::default(),
+            stop_delays: watch::Sender::default(),
             inbox: peers.inbox.clone(),
             attributes: Attributes { name: setup.name.clone(), client_urls },
             store: parts.store.clone(),

@@ -13,6 +13,7 @@ mod durable_changes;
 mod early;
 mod etcd_pace;
 mod slow_disk;
+mod waiting_locks;
 
 use std::time::{Duration, Instant};
 
