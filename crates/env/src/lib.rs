@@ -21,10 +21,13 @@ pub mod sim;
 pub mod slow;
 #[doc(hidden)]
 pub mod small_file;
+mod unavailable;
 mod uncached;
 
 pub use clock::{Clock, Random, SeededRandom};
 pub use disk::{DIRECT_BLOCK_LEN, DirEntry, Disk, File, LockKind, Mapping, OpenMode};
 #[doc(hidden)]
 pub use released_names::{cache, turns};
+#[doc(hidden)]
+pub use unavailable::is_unavailable;
 pub use uncached::{UncachedFile, is_media_error};

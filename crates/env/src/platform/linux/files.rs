@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, IFlags, OFlags, StatVfsMountFlags};
 
+use crate::is_unavailable;
+
 /// Turns on direct I/O. If that is unsupported, the file keeps using the page cache.
 pub(crate) fn enable_direct_io(file: &File) {
     let _ =
@@ -45,20 +47,25 @@ pub(crate) fn start_write_out(file: &File) -> io::Result<()> {
     sync_file_range(file, libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE)
 }
 
+/// Does nothing if the call or these flags are unavailable. gVisor, for example, refuses only some combinations.
 fn sync_file_range(file: &File, flags: libc::c_uint) -> io::Result<()> {
-    let descriptor = file.as_raw_fd();
-    let call = |flags| {
-        // A length of 0 means the whole file.
+    const PAST_THE_END: i64 = i64::MAX / 2;
+
+    let call_from = |offset| {
+        // A length of 0 means the rest of the file.
         // SAFETY: the call takes only integers, and the descriptor is open.
-        match unsafe { libc::sync_file_range(descriptor, 0, 0, flags) } {
+        match unsafe { libc::sync_file_range(file.as_raw_fd(), offset, 0, flags) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
         }
     };
-    // On failure, repeat the call without flags, which does no I/O. If that call fails too, `sync_file_range` is
-    // unavailable and the error is ignored. Otherwise the first error came from the disk and is returned, whatever
-    // its errno.
-    call(flags).or_else(|error| if call(0).is_err() { Ok(()) } else { Err(error) })
+
+    // The kernel reports a failed write only once, so the final fsync would miss an error that is ignored here. A refusal,
+    // unlike such an error, recurs for a range without pages.
+    match call_from(0) {
+        Err(error) if is_unavailable(&error) && call_from(PAST_THE_END).is_err() => Ok(()),
+        result => result,
+    }
 }
 
 /// Returns whether each write to a new file in `dir` is known to wait for the disk, because of the mount option `sync` or

@@ -1,6 +1,8 @@
 //! Tests a member's use of the operating system: resource limits, system calls, file locks and systemd.
 
+mod filter;
 mod interfaces;
+mod refused_calls;
 mod system_calls;
 
 use std::fs;
