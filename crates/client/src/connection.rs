@@ -554,7 +554,7 @@ pub(crate) async fn dial_through(host: &str, proxies: &ProxyRules) -> Result<Tcp
     };
 
     let mut stream = dns::dial::connect(first).await.map_err(failed)?;
-    stream.set_nodelay(true).map_err(failed)?;
+    let _ = stream.set_nodelay(true);
     detect_death(&stream);
     if let Some(proxy) = proxy {
         dns::tunnel::open(&mut stream, proxy, host).await.map_err(failed)?.map_err(proxy_failed)?;

@@ -101,7 +101,8 @@ pub trait File: Send + Sync {
     /// durable.
     ///
     /// A long write calls this periodically, so that its final fsync has little to do and the fsyncs of other files do
-    /// not queue behind it. Does nothing if the system does not support it.
+    /// not queue behind it. It does nothing if the call is unavailable, and has no effect on overlayfs or FUSE. There,
+    /// dirty pages pile up until the next fsync.
     ///
     /// # Errors
     /// Returns the same I/O errors as an fsync. Do not ignore them, because a later fsync might not report them again.

@@ -2,8 +2,8 @@
 //!
 //! An fsync waits for whatever is in the disk's queue, and a disk with a throughput limit delays all requests once the
 //! limit is reached. Background work therefore follows two rules:
-//! - It queues little at a time. A [`PacedWriter`] does not let dirty pages pile up in the page cache, and
-//!   [`Pacer::remove_file`] frees a file in pieces.
+//! - It queues little at a time. A [`PacedWriter`] does not let dirty pages pile up in the page cache, if
+//!   [`File::write_out`] works on that file system. [`Pacer::remove_file`] frees a file in pieces.
 //! - During and after a slow WAL write, it leaves the disk alone for a while. It calls [`Pacer::pause`] between its steps.
 //!
 //! A job never pauses for longer than it has worked, so it keeps half of its speed on a disk that is always slow. The
@@ -22,7 +22,7 @@ const SLOW_WRITE: Duration = Duration::from_millis(25);
 const QUIET_FACTOR: u32 = 2;
 /// The longest single pause. It is far below the timeouts of transfers.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
-/// The most dirty data that a [`PacedWriter`] leaves in the page cache.
+/// A [`PacedWriter`] writes out its dirty pages after this many bytes.
 const WRITE_STEP_BYTES: u64 = 1 << 20;
 /// The most space that [`Pacer::remove_file`] frees at once.
 const FREE_STEP_BYTES: u64 = 4 << 20;

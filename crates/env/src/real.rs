@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::FlockOperation;
+use rustix::process::{Resource, Rlimit};
 
-use crate::{Clock, DirEntry, Disk, File, LockKind, Mapping, OpenMode, Random, platform};
+use crate::{Clock, DirEntry, Disk, File, LockKind, Mapping, OpenMode, Random, is_unavailable, platform};
 
 /// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,9 +86,7 @@ impl File for RealFile {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // Direct I/O is unsupported or needs a larger alignment, or a short read at the end of the file has
                 // left the offset unaligned. Continue through the page cache.
-                Err(error)
-                    if error.kind() == io::ErrorKind::InvalidInput
-                        && platform::disable_direct_io(&self.file)? => {}
+                Err(error) if is_unavailable(&error) && platform::disable_direct_io(&self.file)? => {}
                 Err(error) => return Err(error),
             }
         }
@@ -98,10 +97,7 @@ impl File for RealFile {
         match self.file.write_all_at(bytes, offset) {
             // The file system accepted the `O_DIRECT` flag, but does not support direct I/O or needs a larger
             // alignment. Retry the write through the page cache.
-            Err(error)
-                if error.kind() == io::ErrorKind::InvalidInput
-                    && platform::disable_direct_io(&self.file)? =>
-            {
+            Err(error) if is_unavailable(&error) && platform::disable_direct_io(&self.file)? => {
                 self.file.write_all_at(bytes, offset)
             }
             result => result,
@@ -185,7 +181,20 @@ impl File for RealFile {
 
 /// Returns whether this process has a limit on its address space.
 pub fn is_address_space_limited() -> bool {
-    rustix::process::getrlimit(rustix::process::Resource::As).current.is_some()
+    resource_limit(Resource::As).is_some_and(|limit| limit.current.is_some())
+}
+
+/// Returns a limit of this process, or `None` if the call is refused. rustix's `getrlimit` assumes that it never is.
+#[doc(hidden)]
+pub fn resource_limit(resource: Resource) -> Option<Rlimit> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is valid for one `rlimit`.
+    if unsafe { libc::getrlimit(resource as _, &raw mut limit) } != 0 {
+        return None;
+    }
+
+    let finite = |value: libc::rlim_t| (value != libc::RLIM_INFINITY).then_some(value as _);
+    Some(Rlimit { current: finite(limit.rlim_cur), maximum: finite(limit.rlim_max) })
 }
 
 fn lock_acquired(result: rustix::io::Result<()>) -> io::Result<bool> {

@@ -114,7 +114,7 @@ impl Acceptor {
         let (io, remote): (BoxIo, _) = match &self.socket {
             AsyncSocket::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                stream.set_nodelay(true)?;
+                let _ = stream.set_nodelay(true);
                 (Box::new(stream), remote.to_string())
             }
             AsyncSocket::Unix(listener) => (Box::new(listener.accept().await?.0), String::new()),
@@ -207,7 +207,7 @@ impl Dialer {
         let io: BoxIo = match url.scheme() {
             Scheme::Http | Scheme::Https => {
                 let mut stream = self.connect_tcp(self.proxies.next_hop(url)).await.map_err(with_context)?;
-                stream.set_nodelay(true)?;
+                let _ = stream.set_nodelay(true);
                 self.proxies.open_tunnel(url, &mut stream).await.map_err(with_context)?;
                 Box::new(stream)
             }

@@ -1,11 +1,11 @@
-//! Finds out which optional system calls a seccomp filter allows.
+//! Adapts the process to a seccomp filter that was written for etcd.
 //!
 //! A unit that was hardened for etcd kills the process at any call that it does not expect, and a process cannot read its own
 //! filter. So under a filter, a child process tries each optional call first.
 //!
 //! **Source**: seccomp(2), clone(2).
 
-use std::ffi::c_long;
+use std::ffi::{c_long, c_ulong};
 use std::sync::LazyLock;
 
 /// The calls that etcd does not make, and without which retcd is only slower, or has no call stacks in profiles.
@@ -33,6 +33,36 @@ pub fn forbidden_calls() -> &'static [&'static str] {
 pub(crate) fn may_call(name: &str) -> bool {
     debug_assert!(OPTIONAL.iter().any(|(optional, _)| *optional == name), "{name} is never tried");
     !forbidden_calls().contains(&name)
+}
+
+/// Lets the process start threads under a filter that forbids `clone3`, as those of older container runtimes do. Call it
+/// before the first thread is started.
+///
+/// glibc falls back to `clone`, which etcd uses, only after `ENOSYS`. So this adds a filter that returns that error: of
+/// several filters that fail a call, the newest chooses the number.
+#[doc(hidden)]
+pub fn avoid_forbidden_clone3() {
+    match std::thread::Builder::new().spawn(|| {}) {
+        Ok(probe) => drop(probe.join()),
+        Err(error) if crate::is_unavailable(&error) => report_as_missing(libc::SYS_clone3),
+        Err(_) => {}
+    }
+}
+
+fn report_as_missing(number: c_long) {
+    let statement = |code: u32, k, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+    let mut statements = [
+        statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        statement(libc::BPF_JMP | libc::BPF_JEQ, number as u32, 1),
+        statement(libc::BPF_RET, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32, 0),
+        statement(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
+    ];
+    let program = libc::sock_fprog { len: statements.len() as u16, filter: statements.as_mut_ptr() };
+
+    // If either step is refused, starting the next thread reports the original error.
+    let _ = rustix::thread::set_no_new_privs(true);
+    // SAFETY: `program` and its statements are valid during the call, and the kernel copies them.
+    unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER as c_ulong, &raw const program) };
 }
 
 /// Returns whether a call with invalid arguments reaches the kernel. Any doubt counts as a refusal.

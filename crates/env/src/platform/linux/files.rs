@@ -27,13 +27,12 @@ pub(crate) fn disable_direct_io(file: &File) -> io::Result<bool> {
 
 /// Extends the file to `len` bytes, and reserves the disk space if the file system can.
 pub(crate) fn allocate(file: &File, len: u64) -> io::Result<()> {
-    match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len) {
-        // Fall back to setting the length if the file system cannot preallocate. Do the same on EINTR: tmpfs
-        // abandons the allocation whenever a profiler signal arrives, and a retry would start from the beginning.
-        Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS | rustix::io::Errno::INTR) => {
+    match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len).map_err(io::Error::from) {
+        // tmpfs abandons the allocation whenever a profiler signal arrives, and a retry would start from the beginning.
+        Err(error) if is_unavailable(&error) || error.kind() == io::ErrorKind::Interrupted => {
             file.set_len(len)
         }
-        result => Ok(result?),
+        result => result,
     }
 }
 
@@ -78,7 +77,7 @@ pub fn writes_synchronously(dir: &Path) -> bool {
 }
 
 /// Takes an open file description (OFD) lock on the whole file, and returns whether it was free. Returns `None` if
-/// the kernel has no such locks.
+/// such locks are unavailable.
 ///
 /// rustix 1 offers only process-wide `fcntl` locks, which are released when the process closes any handle of the file.
 pub(crate) fn ofd_lock(file: &File) -> Option<io::Result<bool>> {
@@ -98,7 +97,7 @@ pub(crate) fn ofd_lock(file: &File) -> Option<io::Result<bool>> {
     let error = io::Error::last_os_error();
     match error.raw_os_error() {
         Some(libc::EAGAIN | libc::EACCES) => Some(Ok(false)),
-        Some(libc::EINVAL) => None,
+        _ if is_unavailable(&error) => None,
         _ => Some(Err(error)),
     }
 }
