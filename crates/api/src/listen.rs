@@ -103,12 +103,14 @@ fn open(address: SocketAddr, options: Options) -> io::Result<TcpListener> {
 fn bind(address: SocketAddr, options: Options) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if address.is_ipv6() {
-        socket.set_only_v6(false)?;
+        let _ = socket.set_only_v6(false);
     }
     // Go sets `SO_REUSEADDR` on every listener, so the flag `--socket-reuse-address` makes no difference, in etcd or
     // here.
     socket.set_reuse_address(true)?;
-    socket.set_reuse_port(options.reuse_port)?;
+    if options.reuse_port {
+        socket.set_reuse_port(true)?;
+    }
     socket.bind(&address.into())?;
     Ok(socket)
 }

@@ -89,8 +89,8 @@ async fn download_into(
     Ok(())
 }
 
-/// Gives the disk one piece while it copies the next into the page cache. The fsyncs of a member on the same disk
-/// therefore wait for one piece at most.
+/// Gives the disk one piece while it copies the next into the page cache. Where [`File::write_out`] works, the
+/// fsyncs of a member on the same disk therefore wait for one piece at most.
 struct Appender {
     file: Arc<dyn File>,
     len: u64,

@@ -48,6 +48,7 @@ pub enum Event {
 }
 
 fn main() {
+    env::platform::avoid_forbidden_clone3();
     signals::ignore_like_go();
     raise_descriptor_limit();
     server::abort_on_panic();
@@ -137,9 +138,11 @@ fn report_call_filter() {
 
 /// Raises the soft limit on open files to the hard limit, as Go programs do. If that fails, the limit stays.
 fn raise_descriptor_limit() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    use rustix::process::{Resource, Rlimit, setrlimit};
+
+    if let Some(Rlimit { maximum, .. }) = env::real::resource_limit(Resource::Nofile) {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    }
 }
 
 /// Disables transparent huge pages. They double the resident memory of a store with small values. Also, the first

@@ -174,7 +174,10 @@ impl Decompressed {
             return Ok(Self { path: path.to_owned(), _copy: None });
         };
         let dir = files::temporary_dir(&disk.parent_of(path));
-        let copy = tempfile::tempfile_in(&dir).map_err(refused("create a temporary file in", &dir))?;
+        // The name is removed at once. `tempfile_in` would fail where `O_TMPFILE` is forbidden.
+        let named =
+            tempfile::NamedTempFile::new_in(&dir).map_err(refused("create a temporary file in", &dir))?;
+        let copy = named.into_file();
         let path = env::platform::descriptor_path(&copy);
         let target = disk.open(&path, OpenMode::ReadWrite).map_err(refused("open", &path))?;
         compressed.decompress(&*target, &dir)?;

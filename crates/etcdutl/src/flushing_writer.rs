@@ -1,7 +1,7 @@
 //! Writes a large file so that its final fsync has little to do.
 //!
-//! A [`PacedWriter`] keeps the page cache clean, but a disk with a large write cache of its own would still flush the whole
-//! file at the end. With an fsync now and then, it does that while the rest of the file arrives.
+//! A [`PacedWriter`] cannot empty a disk's own write cache, or the page cache on overlayfs, so the final fsync could still
+//! flush the whole file. With an fsync now and then, that happens while the rest of the file arrives.
 //!
 //! That pays only on a local disk. A mounted bucket, for example, stores the whole object again at each fsync.
 

@@ -53,6 +53,7 @@ pub use table::ROOT;
 
 /// Parses the command line, runs the command, and exits with its exit code.
 pub fn main() {
+    env::platform::avoid_forbidden_clone3();
     cli::signals::end_first_process();
     cli::signals::ignore_as_go_does();
     cli::name_service::use_built_in_services();

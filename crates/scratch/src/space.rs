@@ -29,16 +29,16 @@ impl Space {
     /// Keeps `margin` bytes free, and stays above the level at which a kubelet would evict pods.
     #[doc(hidden)]
     pub fn above_eviction(dir: &Path, margin: u64) -> Result<Self, Error> {
-        Ok(Self::new(dir, Usage::of(dir)?.reserve(margin)))
+        Ok(Self::new(dir, Usage::of(dir)?.map_or(margin, |usage| usage.reserve(margin))))
     }
 
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Fails unless the reserve remains after `needed` more bytes have been written.
+    /// Fails if the reserve is known not to remain after `needed` more bytes have been written.
     pub fn require(&self, needed: u64) -> Result<(), Error> {
-        let free = Usage::of(&self.dir)?.free;
+        let Some(Usage { free, .. }) = Usage::of(&self.dir)? else { return Ok(()) };
         if free < needed.saturating_add(self.reserve) {
             return Err(Error::NoSpace {
                 dir: RealDisk.parent_of(&self.dir),
@@ -98,9 +98,13 @@ struct Usage {
 }
 
 impl Usage {
-    fn of(dir: &Path) -> Result<Self, Error> {
-        let space = DiskSpace::of(dir).map_err(refused("stat", dir))?;
-        Ok(Self { total: space.total_bytes, free: space.free_bytes })
+    /// Returns `None` if the system or the file system does not tell.
+    fn of(dir: &Path) -> Result<Option<Self>, Error> {
+        match DiskSpace::of(dir) {
+            Ok(space) => Ok(space.known_free_bytes().map(|free| Self { total: space.total_bytes, free })),
+            Err(error) if env::is_unavailable(&error) => Ok(None),
+            Err(error) => Err(refused("stat", dir)(error)),
+        }
     }
 
     /// Just above a level, half of the distance to it stays usable, so that small files still fit.

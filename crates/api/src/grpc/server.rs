@@ -399,7 +399,7 @@ impl AsyncListener {
         match self {
             Self::Tcp(listener) => {
                 let (socket, address) = listener.accept().await?;
-                socket.set_nodelay(true)?;
+                let _ = socket.set_nodelay(true);
                 enable_tcp_keepalive(&socket);
                 Ok(Socket::Tcp(socket.into_std()?, address))
             }

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::{ClockId, DynamicClockId, clock_gettime_dynamic};
 use tokio::time::Instant;
 
 use crate::grpc::{Code, Status};
@@ -105,6 +105,8 @@ fn spawn_thread(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
     spawned.map(drop).map_err(|error| Status::new(Code::Internal, format!("cannot start a thread: {error}")))
 }
 
+/// Returns zero if that clock is unavailable.
 pub(crate) fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+    let time = clock_gettime_dynamic(DynamicClockId::Known(ClockId::ThreadCPUTime)).unwrap_or_default();
+    Duration::try_from(time).unwrap_or_default()
 }

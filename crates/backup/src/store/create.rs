@@ -151,10 +151,11 @@ fn is_unsupported(error: &Error) -> bool {
 /// Whether the error means that the file system has no hard links, which exclusive creation needs. exFAT, some network
 /// shares and mounted buckets lack them.
 fn has_no_links(error: &Error) -> bool {
-    use io::ErrorKind::{PermissionDenied, TooManyLinks, Unsupported};
+    use io::ErrorKind::{InvalidInput, PermissionDenied, TooManyLinks, Unsupported};
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source());
     let mut reasons = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
-    reasons.any(|reason| matches!(reason.kind(), PermissionDenied | TooManyLinks | Unsupported))
+    reasons
+        .any(|reason| matches!(reason.kind(), InvalidInput | PermissionDenied | TooManyLinks | Unsupported))
 }
 
 #[cfg(test)]

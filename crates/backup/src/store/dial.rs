@@ -145,7 +145,7 @@ async fn connect(access: &Access, authority: &str) -> io::Result<Box<dyn Io>> {
         ));
     }
     let stream = dns::dial::connect_with(addresses, TcpStream::connect).await?;
-    stream.set_nodelay(true)?;
+    let _ = stream.set_nodelay(true);
     Ok(Box::new(stream))
 }
 

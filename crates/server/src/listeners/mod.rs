@@ -168,7 +168,8 @@ pub(crate) fn check_descriptor_limit() -> Result<(), RunError> {
 }
 
 fn descriptor_limit() -> u64 {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
+    let limit = env::real::resource_limit(rustix::process::Resource::Nofile);
+    limit.and_then(|limit| limit.current).unwrap_or(u64::MAX)
 }
 
 /// Returns the address of a URL without its scheme.

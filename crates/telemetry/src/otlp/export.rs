@@ -258,7 +258,7 @@ impl Link {
             None => {
                 let socket =
                     dns::dial::connect(&self.target.address).await.map_err(ExportError::transport)?;
-                socket.set_nodelay(true).map_err(ExportError::transport)?;
+                let _ = socket.set_nodelay(true);
                 self.connection.insert(self.target.connect(socket).await?).clone()
             }
         };
