@@ -181,12 +181,19 @@ impl Member {
 
     /// Starts the process without waiting.
     pub fn spawn(&mut self) -> anyhow::Result<()> {
+        self.spawn_with(|_| {})
+    }
+
+    /// Like [`Member::spawn`], but lets `prepare` change the command first.
+    pub fn spawn_with(&mut self, prepare: impl FnOnce(&mut std::process::Command)) -> anyhow::Result<()> {
         ensure!(self.child.is_none(), "the member is already running");
         let log = File::options().create(true).append(true).open(self.log_file())?;
         let (client, peer) = (self.client_url(), format!("http://{}", self.peer_authority()));
         let listen_peer = format!("http://127.0.0.1:{}", self.peer_port);
         let initial = if self.discovers { Vec::new() } else { vec![format!("--initial-cluster=m1={peer}")] };
-        let child = clean_command(&self.program.path)
+        let mut command = clean_command(&self.program.path);
+        prepare(&mut command);
+        let child = command
             .args(["--name", "m1", "--log-level", "info", "--data-dir"])
             .arg(self.data_dir())
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])

@@ -2,6 +2,7 @@
 
 mod filter;
 mod interfaces;
+mod optional_calls;
 mod refused_calls;
 mod system_calls;
 

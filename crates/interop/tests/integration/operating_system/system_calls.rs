@@ -10,18 +10,15 @@ use interop::http;
 use interop::member::Member;
 use interop::programs::{root, subject};
 
+use super::filter::Filter;
+use super::optional_calls::{GETRANDOM, GROUPS, PROBED};
 use super::{CLUSTER_FLAGS, replace_database, run, wrapped};
 
-const OPTIONAL: [(&str, libc::c_long); 4] = [
-    ("mincore", libc::SYS_mincore),
-    ("process_vm_readv", libc::SYS_process_vm_readv),
-    ("sched_setattr", libc::SYS_sched_setattr),
-    ("setpriority", libc::SYS_setpriority),
-];
-
+/// Returns the calls that a member needs, and the optional ones.
 fn listed() -> BTreeSet<String> {
     let lines = include_str!("system_calls.txt").lines().filter(|line| !line.starts_with('#'));
-    lines.flat_map(str::split_whitespace).map(str::to_owned).collect()
+    let optional = GROUPS.into_iter().flatten().chain([&GETRANDOM]).map(|call| call.name);
+    lines.flat_map(str::split_whitespace).chain(optional).map(str::to_owned).collect()
 }
 
 /// Returns the system calls in a value of `SystemCallFilter=`.
@@ -68,7 +65,7 @@ fn systemd_allows_every_listed_call() -> anyhow::Result<()> {
     assert_eq!(&listed() - &expand(&filters.join(" "))?, BTreeSet::new());
 
     let hardened = &expand("@system-service")? - &expand("@resources @privileged @ipc")?;
-    assert_eq!(&listed() - &hardened, OPTIONAL.map(|(name, _)| name.to_owned()).into());
+    assert_eq!(&listed() - &hardened, PROBED.map(|call| call.name.to_owned()).into());
     Ok(())
 }
 
@@ -104,41 +101,21 @@ fn strace_shows_only_listed_calls() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Applies `action` to a system call of this thread, and of the processes that it starts.
-fn forbid(call: libc::c_long, action: u32) -> anyhow::Result<()> {
-    let statement = |code: u32, k, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k };
-    let mut statements = [
-        statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
-        statement(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, call as u32, 1),
-        statement(libc::BPF_RET | libc::BPF_K, action, 0),
-        statement(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ALLOW, 0),
-    ];
-    let program = libc::sock_fprog { len: statements.len() as u16, filter: statements.as_mut_ptr() };
-
-    rustix::thread::set_no_new_privs(true)?;
-    // SAFETY: `program` and its statements are valid during the call, and the kernel copies them.
-    let result =
-        unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program) };
-    ensure!(result == 0, "{}", std::io::Error::last_os_error());
-    Ok(())
-}
-
 #[test]
 fn a_member_avoids_exactly_the_calls_that_a_filter_forbids() -> anyhow::Result<()> {
     for (forbidden, action) in [
-        (&OPTIONAL[..], libc::SECCOMP_RET_KILL_PROCESS),
-        (&OPTIONAL[1..], libc::SECCOMP_RET_KILL_THREAD),
-        (&OPTIONAL[..1], libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
+        (&PROBED[..], libc::SECCOMP_RET_KILL_PROCESS),
+        (&PROBED[1..], libc::SECCOMP_RET_KILL_THREAD),
+        (&PROBED[..1], libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
     ] {
-        let filtered = std::thread::spawn(move || {
-            forbidden.iter().try_for_each(|(_, call)| forbid(*call, action))?;
-            let member = Member::start(&subject(), &CLUSTER_FLAGS)?;
-            make_requests(&member)?;
-            anyhow::Ok(fs::read_to_string(member.log_file())?)
-        });
+        let dir = tempfile::tempdir()?;
+        let mut member = Member::prepare(&subject(), &CLUSTER_FLAGS, dir.path())?;
+        member.spawn_with(|command| Filter::new(forbidden, action).apply_to(command))?;
+        member.wait_serving()?;
+        make_requests(&member)?;
 
-        let log = filtered.join().expect("the thread does not panic")?;
-        let names: Vec<_> = forbidden.iter().map(|(name, _)| *name).collect();
+        let log = fs::read_to_string(member.log_file())?;
+        let names: Vec<_> = forbidden.iter().map(|call| call.name).collect();
         ensure!(log.contains(&format!(r#""system-calls":"{}""#, names.join(" "))), "{log}");
     }
     Ok(())
