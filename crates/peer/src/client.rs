@@ -137,6 +137,15 @@ impl PeerResponse {
         String::from_utf8_lossy(&self.body).trim_end().to_owned()
     }
 
+    /// Returns whether this is a member's 404 with `reason`, and not that of a proxy or an unrelated server.
+    fn is_not_found(&self, reason: impl ToString) -> bool {
+        self.status == StatusCode::NOT_FOUND && self.text().contains(&reason.to_string())
+    }
+
+    fn cluster_id(&self) -> Result<ClusterId, AskError> {
+        header(&self.headers, &CLUSTER_ID).parse().map_err(|error| self.invalid(error))
+    }
+
     fn ok(self) -> Result<Self, AskError> {
         if self.status == StatusCode::OK {
             return Ok(self);
@@ -201,7 +210,7 @@ impl Client {
     pub async fn describe(&self, url: &str, limit: Duration) -> Result<Description, AskError> {
         let answer = self.get(url, "/members", limit).await?;
         let members = members_of(&answer)?;
-        let id = header(&answer.headers, &CLUSTER_ID).parse().map_err(|error| answer.invalid(error))?;
+        let id = answer.cluster_id()?;
 
         Ok(Description {
             cluster: RemoteCluster { id, members },
@@ -330,6 +339,10 @@ impl Client {
             .map_err(|error| HashKvError::Other(error.to_string()))?;
         let text = answer.text();
         match answer.status {
+            // Older releases of etcd do not compare the cluster ID of the request.
+            StatusCode::OK if answer.cluster_id().is_ok_and(|id| id != cluster) => {
+                Err(HashKvError::ClusterIdMismatch)
+            }
             StatusCode::OK => {
                 let hash = read_hash(&answer).map_err(|error| HashKvError::Other(error.to_string()))?;
                 Ok((hash, answer.applied_index()))
@@ -353,7 +366,10 @@ impl Client {
     /// # Errors
     /// Fails if the member does not respond.
     pub async fn applied_index(&self, url: &str, limit: Duration) -> Result<Option<u64>, AskError> {
-        Ok(self.get(url, "/members", limit).await?.applied_index())
+        let answer = self.get(url, "/members", limit).await?;
+        // Any web server could pass for an etcd member otherwise.
+        answer.cluster_id()?;
+        Ok(answer.applied_index())
     }
 
     /// Fetches the settings for automatic compaction near the backend quota (`--space-recovery`) from the member at
@@ -481,7 +497,7 @@ impl Client {
                 });
             last = match sent.await {
                 Ok(answer) if answer.status == StatusCode::OK => return Ok(answer.body),
-                Ok(answer) if answer.status == StatusCode::NOT_FOUND => return Err(LeaseError::NotFound),
+                Ok(answer) if answer.is_not_found(LeaseError::NotFound) => return Err(LeaseError::NotFound),
                 Ok(answer) if answer.status == StatusCode::REQUEST_TIMEOUT => LeaseError::Timeout,
                 Ok(answer) => LeaseError::Other(format!("lease: unknown error({})", answer.text())),
                 Err(error) => LeaseError::Other(error.to_string()),
@@ -531,7 +547,7 @@ impl Client {
         let text = answer.text();
         match answer.status {
             StatusCode::OK => members_of(&answer).map_err(other),
-            StatusCode::NOT_FOUND => Err(PromoteError::NotFound),
+            _ if answer.is_not_found(PromoteError::NotFound) => Err(PromoteError::NotFound),
             StatusCode::REQUEST_TIMEOUT => Err(PromoteError::Timeout),
             StatusCode::PRECONDITION_FAILED if text.contains(&PromoteError::NotReady.to_string()) => {
                 Err(PromoteError::NotReady)

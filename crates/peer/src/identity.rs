@@ -127,11 +127,16 @@ impl Identity {
             .header(PEER_URLS, self.peer_urls.clone())
     }
 
+    /// Returns whether the headers come from a member of this cluster. A proxy or an unrelated server at a peer's address
+    /// can send any status, so only such a response says something about the cluster.
+    pub(crate) fn is_from_member(&self, headers: &HeaderMap) -> bool {
+        text(headers, &CLUSTER_ID) == self.cluster_id.to_string()
+    }
+
     /// Returns the sender's version if the headers come from a member of this cluster that is too old to be a peer.
     pub(crate) fn old_version(&self, headers: &HeaderMap) -> Option<Version> {
         let version: Version = text(headers, &SERVER_VERSION).parse().ok()?;
-        (version < MIN_CLUSTER && text(headers, &CLUSTER_ID) == self.cluster_id.to_string())
-            .then_some(version)
+        (version < MIN_CLUSTER && self.is_from_member(headers)).then_some(version)
     }
 
     /// Checks that the sender of a request has a compatible version and belongs to this cluster.

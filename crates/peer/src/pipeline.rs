@@ -132,11 +132,12 @@ pub(crate) async fn check_response(
 ) -> Result<(), PostError> {
     let status = response.status();
     let cluster = text(response.headers(), &CLUSTER_ID).to_owned();
+    let is_from_member = shared.config.identity.is_from_member(response.headers());
     let read_timeout = shared.config.read_timeout;
     let body = read_body(response.into_body(), MAX_RESPONSE_BYTES, read_timeout, url).await?;
     match status {
-        StatusCode::NO_CONTENT => Ok(()),
-        StatusCode::FORBIDDEN => Err(PostError::Removed),
+        StatusCode::NO_CONTENT if is_from_member => Ok(()),
+        StatusCode::FORBIDDEN if is_from_member => Err(PostError::Removed),
         StatusCode::PRECONDITION_FAILED => {
             let failed = PreconditionFailed::read(&body);
             match failed {

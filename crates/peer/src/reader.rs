@@ -170,9 +170,10 @@ impl StreamReader {
             self.shared.handler().report_old_peer(self.peer, version);
         }
         let local = identity.id;
+        let is_from_member = identity.is_from_member(response.headers());
         match response.status() {
-            StatusCode::OK => Ok(response.into_body()),
-            StatusCode::GONE => {
+            StatusCode::OK if is_from_member => Ok(response.into_body()),
+            StatusCode::GONE if is_from_member => {
                 self.shared.handler().removed_from_cluster();
                 Err(DialError::Removed)
             }

@@ -5,4 +5,5 @@ mod common;
 mod handshakes;
 mod requests;
 mod snapshots;
+mod strangers;
 mod transports;

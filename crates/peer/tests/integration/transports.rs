@@ -197,7 +197,7 @@ fn without_streams_messages_are_posted() {
 #[test]
 fn a_message_that_may_have_arrived_is_not_resent() {
     const MESSAGES: u64 = 24;
-    const ANSWER: &str = "HTTP/1.1 204 No Content\r\n\r\n";
+    const ANSWER: &str = "HTTP/1.1 204 No Content\r\nX-Etcd-Cluster-ID: c1\r\n\r\n";
     const LOST: [&str; 3] =
         ["", "HTTP/1.1 204 No Con", "HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"];
     let one = node(1, Setting::default());
@@ -569,7 +569,7 @@ fn a_stream_of_garbage_is_given_up_and_dialed_again() {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let one = node(1, Setting::default());
     one.transport.add_peer(MemberId(2), &[&url]).unwrap();
-    let head = "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.1\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let head = "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.1\r\nX-Etcd-Cluster-ID: c1\r\nTransfer-Encoding: chunked\r\n\r\n";
     let mut dials = 0;
     while dials < 4 {
         let (mut stream, _) = listener.accept().unwrap();

@@ -81,7 +81,16 @@ fn a_member_without_its_data_does_not_start_as_new() -> anyhow::Result<()> {
 
 #[test]
 fn a_member_that_was_removed_while_away_learns_it() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &subject(), &subject()], &[])?;
+    learn_of_removal_from(&subject())
+}
+
+#[test]
+fn a_member_that_was_removed_while_away_learns_it_from_etcd() -> anyhow::Result<()> {
+    learn_of_removal_from(&interop::programs::oracle())
+}
+
+fn learn_of_removal_from(peer: &interop::programs::Program) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[peer, peer, &subject()], &[])?;
     let id = id_of(&cluster.members[2])?;
     cluster.members[2].stop()?;
     let first = ctl(&cluster.members[0]);
