@@ -20,4 +20,6 @@ mod key;
 mod pem;
 
 pub use key::{Form, Kind, PrivateKey, PublicKey};
+#[doc(hidden)]
+pub use pem::Gap;
 pub use pem::{Block, Broken, Text};

@@ -60,6 +60,15 @@ impl std::fmt::Display for Broken {
     }
 }
 
+/// Text outside the blocks, which may be empty.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The line on which it starts, counting from 1.
+    pub line: usize,
+    pub text: String,
+}
+
 /// The parsed contents of a PEM file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Text {
@@ -67,6 +76,9 @@ pub struct Text {
     pub blocks: Vec<Block>,
     /// The malformed blocks.
     pub broken: Vec<Broken>,
+    /// The text before the first block, between any two, and after the last. Malformed blocks count too.
+    #[doc(hidden)]
+    pub gaps: Vec<Gap>,
     /// A guess at the file's format, for the error message if it has no blocks.
     other: Other,
 }
@@ -88,9 +100,11 @@ impl Text {
     pub fn read(file: &[u8]) -> Self {
         let text = decode(file);
         let (mut blocks, mut broken) = (Vec::new(), Vec::new());
+        let mut gaps = Vec::new();
         let (mut offset, mut line) = (0, 1);
         let lines = |part: &str| part.matches('\n').count();
         while let Some(found) = next(&text, offset) {
+            gaps.push(Gap { line, text: text[offset..found.begin].to_owned() });
             line += lines(&text[offset..found.begin]);
             let next_line = line + lines(&text[found.begin..found.resume_at]);
             offset = found.resume_at;
@@ -103,7 +117,8 @@ impl Text {
             }
             line = next_line;
         }
-        Self { blocks, broken, other: other(file, &text) }
+        gaps.push(Gap { line, text: text[offset..].to_owned() });
+        Self { blocks, broken, gaps, other: other(file, &text) }
     }
 
     /// Explains why the file does not contain the block that the caller needs. The text is meant to follow the file

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use keyfile::Text;
+use keyfile::{Block, Text};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::Certificate;
@@ -53,18 +53,21 @@ pub(crate) fn for_each_list(
     let text = Text::read(&bytes);
     let malformed = |why: &str| content(format!("x509: malformed crl: {path} {why}"));
 
-    // A file that is cut off may end inside the label.
-    let is_list = |label: &str| label.ends_with("CRL") || "X509 CRL".starts_with(label);
-    if let Some(broken) = text.broken.iter().find(|broken| is_list(&broken.label)) {
+    if let Some(broken) = text.broken.first() {
         return malformed(&format!("is damaged: {broken}"));
     }
 
     let mut parts: Vec<&[u8]> =
-        text.blocks.iter().filter(|block| is_list(&block.label)).map(|block| &block.der[..]).collect();
+        text.blocks.iter().filter(|block| is_list(block)).map(|block| &block.der[..]).collect();
     if parts.is_empty() {
         parts.push(&bytes);
     } else if contains_der_list(&bytes) {
         return malformed("has lists in both PEM and DER; convert all of them to PEM");
+    } else if let Some(line) = find_unread_list(&text) {
+        return malformed(&format!(
+            "has something on line {line} that may be an unreadable list; convert it to an \"X509 CRL\" block in the \
+             encoding of the others, or begin each line of a comment with #"
+        ));
     }
 
     let mut count = 0;
@@ -86,6 +89,51 @@ pub(crate) fn for_each_list(
         }
     }
     Ok(())
+}
+
+fn is_list(block: &Block) -> bool {
+    block.label.ends_with("CRL")
+}
+
+/// Returns the first line of a PEM file on which something else may stand in the place of a list.
+///
+/// Tools print a description before a block, so other text is accepted there. After the last block, only comments are.
+fn find_unread_list(text: &Text) -> Option<usize> {
+    let is_known = |block: &Block| is_list(block) || block.is_certificate() || block.is_private_key();
+    if let Some(block) = text.blocks.iter().find(|block| !is_known(block)) {
+        return Some(block.line);
+    }
+
+    for (index, gap) in text.gaps.iter().enumerate() {
+        let is_last = index + 1 == text.gaps.len();
+        let mut lines = (gap.line..).zip(gap.text.split('\n'));
+        let unread = lines.find(|(_, line)| !is_blank_or_comment(line) && (is_last || resembles_list(line)));
+        if let Some((number, _)) = unread {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// Quotes and escaped line ends remain of a block that was copied from JSON.
+fn is_blank_or_comment(line: &str) -> bool {
+    let line = line.replace("\\r", "").replace("\\n", "").replace(['"', '\'', '\u{feff}'], "");
+    let line = line.trim();
+    line.is_empty() || ["#", ";", "//"].iter().any(|mark| line.starts_with(mark))
+}
+
+/// Recognizes the remains of a block, another encoding, base64 of DER, and the error page of a download.
+fn resembles_list(line: &str) -> bool {
+    /// NUL is part of UTF-16 that is read as UTF-8. U+2D2D is two dashes in UTF-8 that are read as UTF-16.
+    const MARKS: [&str; 7] = ["-----begin ", "-----end ", "\0", "\u{2d2d}", "<html", "<!doctype", "<?xml"];
+    const MIN_BASE64_LEN: usize = 64;
+
+    let line = line.trim();
+    let is_base64 = line.len() >= MIN_BASE64_LEN
+        && line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
+        && !line.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let lowercase = line.to_ascii_lowercase();
+    is_base64 || MARKS.iter().any(|mark| lowercase.contains(mark))
 }
 
 fn contains_der_list(bytes: &[u8]) -> bool {
@@ -150,6 +198,50 @@ mod tests {
         ] {
             let error = revoked(&[first, second]).unwrap_err();
             assert!(error.contains(why), "{error}");
+        }
+    }
+
+    fn utf16(text: &[u8]) -> Vec<u8> {
+        text.iter().flat_map(|byte| [*byte, 0]).collect()
+    }
+
+    /// Regression test: such a list was skipped, and the certificates that it revokes were accepted.
+    #[test]
+    fn a_list_in_another_form_is_refused_at_any_position() {
+        let second = str::from_utf8(SECOND_PEM).unwrap();
+        let lines_without =
+            |part| second.split_inclusive('\n').filter(|line| !line.contains(part)).collect::<String>();
+
+        for other in [
+            utf16(SECOND_PEM),
+            second.replace("X509 CRL", "PKCS7").into_bytes(),
+            lines_without("-----").into_bytes(),
+            lines_without("-----BEGIN").into_bytes(),
+            b"<html><body>502 Bad Gateway</body></html>\n".to_vec(),
+        ] {
+            let other = &other[..];
+            for parts in [&[PEM, other][..], &[other, PEM], &[PEM, other, b"\n", PEM]] {
+                let error = revoked(parts).unwrap_err();
+                assert!(error.contains("may be an unreadable list"), "{error}");
+            }
+        }
+
+        let line = PEM.iter().filter(|byte| **byte == b'\n').count() + 1;
+        let error = revoked(&[PEM, b"404 page not found\n"]).unwrap_err();
+        assert!(error.contains(&format!("on line {line} ")), "{error}");
+    }
+
+    #[test]
+    fn descriptions_comments_and_line_ends_are_accepted() {
+        let description = b"Certificate Revocation List (CRL):\n    Issuer: CN = ca\n        5c:0f:aa:01\n";
+        let with_crlf = str::from_utf8(SECOND_PEM).unwrap().replace('\n', "\r\n");
+
+        for file in [
+            [&description[..], PEM, description, SECOND_PEM].concat(),
+            [PEM, with_crlf.as_bytes(), b"\r\n# renewed in May\r\n"].concat(),
+            [&b"\xff\xfe"[..], &utf16(PEM), &utf16(with_crlf.as_bytes())].concat(),
+        ] {
+            assert_eq!(revoked(&[&file]).unwrap(), ["1234", "abcdef"]);
         }
     }
 
