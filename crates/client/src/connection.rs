@@ -43,6 +43,7 @@ use types::ProxyRules;
 use self::batched::BatchedWrites;
 use self::health::Health;
 use self::identity::OwnCluster;
+pub(crate) use self::identity::is_other_cluster;
 use crate::client::PeerUrlHook;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::NOT_SENT;
@@ -313,6 +314,11 @@ impl Pool {
                 None => change.await,
             }
         }
+    }
+
+    /// Waits until the pool has changed to a cluster other than `cluster_id`, and returns that one.
+    pub async fn wait_for_other_cluster(&self, cluster_id: u64) -> u64 {
+        self.own_cluster.wait_for_change(cluster_id).await
     }
 
     /// Returns the cluster ID of each open connection that has told it.

@@ -55,6 +55,7 @@ impl Claim {
 
         let header =
             if entered.is_first { entered.header } else { contender.wait_turn(create_revision).await? };
+        contender.session.confirm_cluster(header.cluster_id)?;
         Ok(Won { claim: self, create_revision, header })
     }
 

@@ -48,8 +48,8 @@ impl Session {
         self.state.client.within_deadline(pb::TxnRequest::PATH, attempt).await
     }
 
-    /// Like [`Session::lock`], but publishes `proposal` for [`Election::leader`](super::Election::leader) and
-    /// [`Election::observe`](super::Election::observe). Releasing the guard resigns.
+    /// Like [`Session::lock`], but publishes `proposal` for [`Client::election_leader`](crate::Client::election_leader)
+    /// and [`Client::observe_election`](crate::Client::observe_election). Releasing the guard resigns.
     pub async fn campaign(
         &self,
         name: impl AsRef<[u8]>,
@@ -81,6 +81,7 @@ impl LockGuard {
     }
 
     /// Returns a comparison for [`Txn::when`](crate::Txn::when) that is true only while this guard holds the lock.
+    /// The exception is a restore, which can bring back the key of a lost lock. Drop a guard once it is lost.
     pub fn fence(&self) -> pb::Compare {
         self.contender().is_created_at(self.won.create_revision)
     }

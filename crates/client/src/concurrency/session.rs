@@ -10,8 +10,9 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::key_task::KeyTasks;
+use crate::connection::is_other_cluster;
 use crate::weak_map::WeakMap;
-use crate::{Client, Error, ErrorKind, Rpc as _, Watcher};
+use crate::{Client, Error, ErrorKind, KeepAlive, Rpc as _, Watcher};
 
 /// The timeout of the revoke request when closing a session whose lease has probably expired already.
 pub(super) const LOST_LEASE_REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,6 +21,9 @@ pub(super) const LOST_LEASE_REVOKE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// Clones share the lease. Once all clones and [`LockGuard`](super::LockGuard)s are dropped, the renewals stop, and the
 /// keys remain until the lease expires. Use [`Session::close`] to release them immediately.
+///
+/// A session ends when the client finds another cluster ID, because a restore can bring back the keys of locks that have
+/// been released.
 #[derive(Clone)]
 #[must_use = "dropping the session lets its lease expire"]
 pub struct Session {
@@ -33,6 +37,8 @@ pub(super) struct SessionState {
     pub client: Client,
     pub lease: i64,
     pub ttl: Duration,
+    /// The cluster that has granted the lease.
+    cluster_id: u64,
     pub key_tasks: KeyTasks,
     /// The guards of one session have the same key, so they exclude each other with these locks.
     pub local_locks: WeakMap<Bytes, Mutex<()>>,
@@ -51,11 +57,12 @@ impl Session {
         let granted =
             client.within_deadline(pb::LeaseGrantRequest::PATH, grant(&client, ttl_seconds)).await?;
 
-        let mut keep_alive = client.keep_alive_granted(&granted, requested_at);
+        let keep_alive = client.keep_alive_granted(&granted, requested_at);
         let state = Arc::new(SessionState {
             client: client.clone(),
             lease: granted.id,
             ttl: Duration::from_secs(granted.ttl.unsigned_abs()),
+            cluster_id: granted.header.unwrap_or_default().cluster_id,
             key_tasks: KeyTasks::default(),
             local_locks: WeakMap::new(),
             ended: watch::Sender::new(false),
@@ -63,10 +70,7 @@ impl Session {
         });
 
         let session = Self { state: state.clone(), clones: Some(Arc::default()) };
-        client.runtime().spawn(async move {
-            while let Ok(Some(_)) = state.until_expired(async { Ok(keep_alive.next().await) }).await {}
-            state.ended.send_replace(true);
-        });
+        client.runtime().spawn(async move { state.renew_until_ended(keep_alive).await });
         Ok(session)
     }
 
@@ -75,8 +79,8 @@ impl Session {
         self.state.lease
     }
 
-    /// Waits until the lease has expired, was revoked, or could not be renewed in time. The session cannot be used
-    /// afterwards, so create a new one. Dropping the future has no effect.
+    /// Waits until the lease has expired, was revoked, or could not be renewed in time, or the cluster was restored. The
+    /// session cannot be used afterwards, so create a new one. Dropping the future has no effect.
     pub async fn done(&self) {
         self.state.done().await;
     }
@@ -127,6 +131,41 @@ impl fmt::Debug for Session {
 }
 
 impl SessionState {
+    async fn renew_until_ended(&self, mut keep_alive: KeepAlive) {
+        loop {
+            let cluster_id = tokio::select! {
+                biased;
+                () = self.done() => return,
+                cluster_id = self.client.shared.pool.wait_for_other_cluster(self.cluster_id) => cluster_id,
+                // A client with one endpoint learns of another cluster only from responses.
+                renewal = keep_alive.next() => match renewal {
+                    Some(renewal) => renewal.header.unwrap_or_default().cluster_id,
+                    None => break,
+                },
+            };
+            if self.confirm_cluster(cluster_id).is_err() {
+                return;
+            }
+        }
+        self.ended.send_replace(true);
+    }
+
+    /// Ends the session, and fails, if `cluster_id` is not that of the cluster that has granted the lease.
+    pub fn confirm_cluster(&self, cluster_id: u64) -> Result<(), Error> {
+        if !is_other_cluster(cluster_id, self.cluster_id) {
+            return Ok(());
+        }
+
+        if !self.ended.send_replace(true) {
+            tracing::warn!(
+                lease = self.lease,
+                cluster_id,
+                "the session has ended, because the cluster ID has changed"
+            );
+        }
+        Err(Error::SessionExpired)
+    }
+
     pub fn has_ended(&self) -> bool {
         *self.ended.borrow()
     }

@@ -1,6 +1,7 @@
 //! Locks and elections against scripted members.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
@@ -149,4 +150,51 @@ async fn a_key_that_is_created_long_after_its_attempt_was_dropped_is_deleted() {
         let compare = timeout(10 * TTL, deleted.recv()).await.unwrap().unwrap();
         assert_eq!(compare, [Condition::create_revision("l/7", CompareResult::Equal, 9)]);
     }
+}
+
+/// Returns a client of a cluster whose lock is free, and whose responses have the ID in the returned variable.
+async fn restorable_cluster() -> (crate::Client, Arc<AtomicU64>) {
+    let current = Arc::new(AtomicU64::new(1));
+    let cluster_id = current.clone();
+    let client = fake::client(1, move |call| {
+        let cluster_id = cluster_id.load(Ordering::Relaxed);
+        let header = Some(pb::ResponseHeader { cluster_id, revision: 5, ..Default::default() });
+        match call.method {
+            "LeaseGrant" => say(&pb::LeaseGrantResponse { header, id: 7, ttl: 10, ..Default::default() }),
+            "LeaseKeepAlive" => say(&pb::LeaseKeepAliveResponse { header, id: 7, ttl: 10 }),
+            "Txn" => say(&pb::TxnResponse { header, ..Default::default() }),
+            "Range" => say(&pb::RangeResponse { header, ..range(&[kv("l/7", 5)]) }),
+            _ => locked(call, Reply::Silence),
+        }
+    });
+    (client.await, current)
+}
+
+/// Regression test: after a restore, the former holder found its key again, and two guards held the lock.
+#[tokio::test(start_paused = true)]
+async fn a_session_wins_nothing_in_a_restored_cluster() {
+    let (client, cluster_id) = restorable_cluster().await;
+    let locker = Session::new(&client, 10).await.unwrap();
+    let candidate = Session::new(&client, 10).await.unwrap();
+    locker.lock("l").await.unwrap().unlock().await.unwrap();
+
+    cluster_id.store(2, Ordering::Relaxed);
+    assert_eq!(locker.lock("l").await.unwrap_err(), Error::SessionExpired);
+    assert_eq!(candidate.campaign("l", "me").await.unwrap_err(), Error::SessionExpired);
+    timeout(Duration::ZERO, locker.done()).await.unwrap();
+
+    assert!(Session::new(&client, 10).await.unwrap().lock("l").await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_is_lost_at_the_first_renewal_in_a_restored_cluster() {
+    let (client, cluster_id) = restorable_cluster().await;
+    let guard = Session::new(&client, 10).await.unwrap().lock("l").await.unwrap();
+
+    // A proxy may report no cluster ID.
+    cluster_id.store(0, Ordering::Relaxed);
+    assert!(timeout(3 * TTL, guard.lost()).await.is_err());
+
+    cluster_id.store(2, Ordering::Relaxed);
+    timeout(TTL / 2, guard.lost()).await.unwrap();
 }

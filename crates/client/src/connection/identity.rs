@@ -29,6 +29,11 @@ const MINORITY_DELAY: Duration = Duration::from_secs(30);
 /// The cluster ID of a connection that was not asked, or whose server does not tell. Any client may use it.
 pub(super) const UNKNOWN: u64 = 0;
 
+/// Returns whether two cluster IDs are known to differ.
+pub(crate) fn is_other_cluster(one: u64, other: u64) -> bool {
+    one != UNKNOWN && other != UNKNOWN && one != other
+}
+
 /// Asks for the cluster ID with a watch that every server refuses. That needs no login and no leader.
 pub(super) async fn ask_cluster_id(connection: Connection) -> Result<u64, Error> {
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::heartbeat())) };
@@ -79,6 +84,8 @@ pub(super) struct OwnCluster {
     seen: tokio::sync::watch::Sender<BTreeSet<u64>>,
     /// The IDs that were seen before a response of the client's own cluster. None of those clusters has replaced it.
     neighbours: Mutex<BTreeSet<u64>>,
+    /// The cluster into which the client has last changed.
+    followed: tokio::sync::watch::Sender<u64>,
 }
 
 impl OwnCluster {
@@ -157,12 +164,19 @@ impl OwnCluster {
         // The previous cluster has not run beside the new one. This also lets the new connections look for neighbours.
         self.seen.send_modify(|seen| _ = seen.remove(&previous));
         *missing_since = None;
+        self.followed.send_replace(other);
         tracing::warn!(
             previous,
             cluster_id = other,
             "no endpoint has the previous cluster ID; using the new cluster"
         );
         Some(now)
+    }
+
+    /// Waits until the client has changed to a cluster other than `cluster_id`, and returns that one.
+    pub async fn wait_for_change(&self, cluster_id: u64) -> u64 {
+        let mut followed = self.followed.subscribe();
+        *followed.wait_for(|id| is_other_cluster(*id, cluster_id)).await.expect("`self` holds the sender")
     }
 
     fn missing_since(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -198,6 +212,17 @@ mod tests {
         let own = cluster_one();
         own.reconsider(&[2, 2], 3);
         assert!(own.admits(2) && !own.admits(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_reported_only_for_the_cluster_that_was_left() {
+        let own = cluster_one();
+        let change = |cluster_id| timeout(MINORITY_DELAY, own.wait_for_change(cluster_id));
+        assert!(change(1).await.is_err());
+
+        own.reconsider(&[2, 2], 3);
+        assert_eq!(change(1).await, Ok(2));
+        assert!(change(2).await.is_err() && change(UNKNOWN).await.is_err());
     }
 
     /// After an outage of over 30 seconds, a program wrote to the cluster that had taken over one of its endpoints.
