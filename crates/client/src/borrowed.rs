@@ -1,6 +1,6 @@
 //! Requests whose keys and values are any text or bytes, borrowed or owned.
 //!
-//! The methods of [`Client`] take `impl Into<Bytes>`, which rejects a borrowed `&str`. No wider bound accepts both that
+//! The older, hidden methods of [`Client`] take `impl Into<Bytes>`, which rejects a borrowed `&str`. No wider bound accepts both that
 //! and callers that are generic over `Into<Bytes>`, so these types exist beside them.
 
 use bytes::Bytes;

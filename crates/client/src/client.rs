@@ -201,6 +201,7 @@ impl Client {
     /// # Errors
     /// Fails if there are no endpoints, if `max_send_bytes` exceeds a non-zero `max_receive_bytes`, or if the login
     /// fails.
+    #[doc(hidden)]
     pub async fn connect(options: Options) -> Result<Self, Error> {
         let timeout = options.dial_timeout;
         let client = Self::start(options, ClusterCheck::Off)?;

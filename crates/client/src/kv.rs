@@ -1,5 +1,5 @@
 //! Helpers for building key-value requests. They are shortcuts for the protobuf messages in `proto`, which can also be
-//! used directly.
+//! used directly. The hidden items take only owned keys, and remain for the programs that use them.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -20,6 +20,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 
 /// Returns the `(key, range_end)` pair that selects all keys beginning with `prefix`. An empty prefix selects every
 /// key.
+#[doc(hidden)]
 pub fn with_prefix(prefix: impl Into<Bytes>) -> (Bytes, Bytes) {
     let prefix = prefix.into();
     match prefix.is_empty() {
@@ -32,21 +33,25 @@ pub fn with_prefix(prefix: impl Into<Bytes>) -> (Bytes, Bytes) {
 }
 
 /// Builds a request that reads one key.
+#[doc(hidden)]
 pub fn get(key: impl Into<Bytes>) -> pb::RangeRequest {
     pb::RangeRequest { key: key.into(), ..Default::default() }
 }
 
 /// Builds a request that writes one key.
+#[doc(hidden)]
 pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
 /// Builds a request that deletes one key.
+#[doc(hidden)]
 pub fn delete(key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.into(), ..Default::default() }
 }
 
 /// Constructors for the comparisons of a [`Txn`], from owned keys. Prefer [`Condition`](crate::Condition).
+#[doc(hidden)]
 pub struct Compare;
 
 impl Compare {
@@ -137,14 +142,15 @@ impl From<Txn> for Op {
     }
 }
 
-/// These methods take only owned or static keys. [`Client::kv`] also takes borrowed ones.
 impl Client {
     /// Reads one key, using a linearizable read.
+    #[doc(hidden)]
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<pb::RangeResponse, Error> {
         self.call(get(key)).await
     }
 
     /// Writes one key.
+    #[doc(hidden)]
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -154,11 +160,13 @@ impl Client {
     }
 
     /// Deletes one key.
+    #[doc(hidden)]
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<pb::DeleteRangeResponse, Error> {
         self.call(delete(key)).await
     }
 
     /// Reads the keys that `key` and `options` select.
+    #[doc(hidden)]
     pub async fn get_with(
         &self,
         key: impl Into<Bytes>,
@@ -168,6 +176,7 @@ impl Client {
     }
 
     /// Writes one key, with options such as a lease.
+    #[doc(hidden)]
     pub async fn put_with(
         &self,
         key: impl Into<Bytes>,
@@ -178,6 +187,7 @@ impl Client {
     }
 
     /// Deletes the keys that `key` and `options` select.
+    #[doc(hidden)]
     pub async fn delete_with(
         &self,
         key: impl Into<Bytes>,
@@ -192,6 +202,7 @@ impl Client {
     }
 
     /// Runs a transaction.
+    #[doc(hidden)]
     pub async fn txn(&self, txn: Txn) -> Result<pb::TxnResponse, Error> {
         self.call(txn.build()).await
     }

@@ -86,6 +86,7 @@ impl GetOptions {
     }
 
     /// Builds the request, for example for a [`Txn`](crate::Txn).
+    #[doc(hidden)]
     pub fn into_request(self, key: impl Into<Bytes>) -> pb::RangeRequest {
         let (key, range_end) = self.keys.range(key.into());
         pb::RangeRequest { key, range_end, ..self.request }
@@ -131,6 +132,7 @@ impl PutOptions {
     }
 
     /// Builds the request, for example for a [`Txn`](crate::Txn).
+    #[doc(hidden)]
     pub fn into_request(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
         pb::PutRequest { key: key.into(), value: value.into(), ..self.request }
     }
@@ -160,6 +162,7 @@ impl DeleteOptions {
     }
 
     /// Builds the request, for example for a [`Txn`](crate::Txn).
+    #[doc(hidden)]
     pub fn into_request(self, key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
         let (key, range_end) = self.keys.range(key.into());
         pb::DeleteRangeRequest { key, range_end, ..self.request }
@@ -221,6 +224,7 @@ impl WatchOptions {
     }
 
     /// Builds the request, for example for a [`Watcher`](crate::Watcher).
+    #[doc(hidden)]
     pub fn into_request(self, key: impl Into<Bytes>) -> pb::WatchCreateRequest {
         let (key, range_end) = self.keys.range(key.into());
         pb::WatchCreateRequest { key, range_end, ..self.request }

@@ -36,6 +36,7 @@ pub(crate) const PATH: &str = "/etcdserverpb.Watch/Watch";
 type WatchResult = Result<pb::WatchResponse, Error>;
 
 /// Returns the reason why the server canceled a watch, or `None` if `response` is not a cancellation.
+#[doc(hidden)]
 pub fn cancel_error(response: &pb::WatchResponse) -> Option<Error> {
     let server = |code, text: &str| Error::Rpc { code, message: format!("etcdserver: {text}") };
     match response {
@@ -91,12 +92,14 @@ impl Policy {
 /// A set of watches with a stream of their own. The stream closes when all clones of the watcher and all its [`Watch`]es
 /// have been dropped. As in Go, their unread responses are queued without a limit.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Watcher {
     task: Arc<WatchTask>,
 }
 
 /// A watch on a key or a range. Dropping it cancels the watch.
 #[must_use = "dropping the watch cancels it"]
+#[doc(hidden)]
 pub struct Watch {
     key: u64,
     responses: queue::Receiver,
@@ -136,6 +139,7 @@ impl fmt::Debug for Watch {
 impl Client {
     /// Creates a watcher, which runs any number of watches on one stream. With `require_leader`, its watches fail if
     /// the member that it is connected to has no leader.
+    #[doc(hidden)]
     pub fn watcher(&self, require_leader: bool) -> Watcher {
         Watcher { task: Arc::new(WatchTask::start_exclusive(self.for_background(require_leader))) }
     }
@@ -143,6 +147,7 @@ impl Client {
     /// Starts a watch from a raw request, and returns immediately. Prefer [`Kv::watch`](crate::Kv::watch).
     ///
     /// A request that chooses its `watch_id` gets its own [`Watcher`], so that the ID cannot be taken.
+    #[doc(hidden)]
     pub fn watch(&self, request: pb::WatchCreateRequest) -> Watch {
         if request.watch_id != 0 {
             return self.watcher(false).watch(request);

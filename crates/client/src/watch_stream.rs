@@ -75,6 +75,7 @@ impl WatchStream {
     }
 }
 
+#[doc(hidden)]
 impl From<Watch> for WatchStream {
     fn from(watch: Watch) -> Self {
         Self { watch }
@@ -102,6 +103,7 @@ fn fail_if_canceled(response: pb::WatchResponse) -> Result<pb::WatchResponse, Wa
 
 impl Client {
     /// Like [`Kv::watch`](crate::Kv::watch), but the watch stays on a member without a leader, where it is silent.
+    #[doc(hidden)]
     pub async fn watch_stream(
         &self,
         key: impl Into<Bytes>,

@@ -13,6 +13,7 @@ use crate::{Error, KeyValue};
 /// To become the leader, prefer [`Session::campaign`], whose guard reports the loss of the leadership. To find
 /// the leader, [`Client::election_leader`](crate::Client::election_leader) needs no session.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Election<'a> {
     mutex: Mutex<'a>,
 }
@@ -72,6 +73,7 @@ impl<'a> Election<'a> {
 
 impl Session {
     /// Like [`Election::new`], but the name is any text or bytes.
+    #[doc(hidden)]
     pub fn election(&self, name: impl AsRef<[u8]>) -> Election<'_> {
         Election::new(self, name.as_ref())
     }
