@@ -7,12 +7,15 @@ import json
 import re
 import shutil
 import subprocess
+import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 PREFIX = "retcd-"
 CLIENT = "client"
+GUIDE = "docs/rust/client.md"
 
 # A package or a dependency, as `cargo metadata` prints it.
 Metadata = dict[str, Any]
@@ -30,6 +33,7 @@ def build(output: Path) -> list[Path]:
     shutil.rmtree(output, ignore_errors=True)
     source = output / "source"
     crates = client_and_dependencies()
+    check_minimum_versions(crates)
     for crate in crates:
         stage(crate, source / (PREFIX + crate["name"]))
 
@@ -61,6 +65,22 @@ def dependencies(crate: Metadata) -> list[Metadata]:
     return [dependency for dependency in crate["dependencies"] if dependency["kind"] != "dev"]
 
 
+def check_minimum_versions(crates: list[Metadata]) -> None:
+    """Exits unless the oldest version that each requirement allows is the locked one, which the tests have compiled."""
+    lock = tomllib.loads((ROOT / "Cargo.lock").read_text())
+    locked = {(package["name"], f"^{package['version']}") for package in lock["package"]}
+    required = {
+        (dependency["name"], dependency["req"])
+        for crate in crates
+        for dependency in dependencies(crate)
+        if "path" not in dependency
+    }
+
+    if untested := sorted(required - locked):
+        names = ", ".join(f"{name} {requirement}" for name, requirement in untested)
+        sys.exit(f"the client allows untested versions; require those of Cargo.lock instead of {names}")
+
+
 def stage(crate: Metadata, directory: Path) -> None:
     original = Path(crate["manifest_path"]).parent
     for part in ("src", "examples"):
@@ -79,6 +99,8 @@ def stage(crate: Metadata, directory: Path) -> None:
 
     if crate["name"] == CLIENT:
         readme = with_published_name((original / "README.md").read_text(), CLIENT)
+        (directory / GUIDE).parent.mkdir(parents=True)
+        (directory / GUIDE).write_text(with_published_name((ROOT / GUIDE).read_text(), CLIENT))
     else:
         readme = INTERNAL_README.format(name=PREFIX + crate["name"], description=crate["description"])
     (directory / "README.md").write_text(readme)
@@ -101,7 +123,7 @@ def manifest(crate: Metadata) -> str:
         "keywords": crate["keywords"],
         "categories": crate["categories"],
         "readme": "README.md",
-        "include": ["/src", "/examples", "/LICENSE"],
+        "include": ["/src", "/examples", "/docs", "/LICENSE"],
     }
     tables = {"package": package, "features": crate["features"]}
 
