@@ -38,7 +38,9 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
 pub use election::Election;
 pub use guard::LockGuard;
+#[doc(hidden)]
 pub use mutex::Mutex;
 pub use session::Session;

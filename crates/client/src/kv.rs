@@ -51,7 +51,6 @@ pub fn delete(key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
 }
 
 /// Constructors for the comparisons of a [`Txn`], from owned keys. Prefer [`Condition`](crate::Condition).
-#[doc(hidden)]
 pub struct Compare;
 
 impl Compare {

@@ -107,14 +107,18 @@ pub use discover::{DiscoverError, discover, discover_records};
 pub use endpoint::{Address, Encryption, Endpoint};
 pub use error::{Code, Error};
 pub use error_kind::ErrorKind;
-pub use kv::{Compare, Txn, delete, get, prefix_end, put, with_prefix};
+#[doc(hidden)]
+pub use kv::Compare;
+pub use kv::{Txn, delete, get, prefix_end, put, with_prefix};
 pub use lease::KeepAlive;
 pub use list_watch::ListWatch;
 pub use maintenance::Snapshot;
 #[doc(hidden)]
 pub use namespace::Namespace;
 pub use request_options::{DeleteOptions, GetOptions, PutOptions, WatchOptions};
-pub use watch::{Watch, Watcher, cancel_error, is_progress};
+#[doc(hidden)]
+pub use watch::{Watch, Watcher};
+pub use watch::{cancel_error, is_progress};
 pub use watch_stream::{WatchError, WatchStream};
 
 pub use bytes::Bytes;

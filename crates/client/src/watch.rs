@@ -92,14 +92,12 @@ impl Policy {
 /// A set of watches with a stream of their own. The stream closes when all clones of the watcher and all its [`Watch`]es
 /// have been dropped. As in Go, their unread responses are queued without a limit.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Watcher {
     task: Arc<WatchTask>,
 }
 
 /// A watch on a key or a range. Dropping it cancels the watch.
 #[must_use = "dropping the watch cancels it"]
-#[doc(hidden)]
 pub struct Watch {
     key: u64,
     responses: queue::Receiver,

@@ -13,7 +13,6 @@ use crate::{Error, KeyValue};
 /// To become the leader, prefer [`Session::campaign`], whose guard reports the loss of the leadership. To find
 /// the leader, [`Client::election_leader`](crate::Client::election_leader) needs no session.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Election<'a> {
     mutex: Mutex<'a>,
 }

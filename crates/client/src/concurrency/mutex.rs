@@ -17,7 +17,6 @@ use crate::Error;
 /// As in Go, the session is the holder, so a mutex does not exclude other mutexes or guards of its own session. Prefer
 /// [`Session::lock`].
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Mutex<'a> {
     pub(super) contender: Contender,
     /// The create revision with which this handle has acquired the lock.
