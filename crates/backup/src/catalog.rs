@@ -129,6 +129,12 @@ impl Catalog {
         self.marks.retain(|mark| !names.contains(&Name::Mark(mark.clone())));
     }
 
+    /// Removes all log objects, before they are listed again.
+    pub(crate) fn forget_logs(&mut self) {
+        self.logs.clear();
+        self.scope.is_abridged = false;
+    }
+
     /// Adds log objects that are not in the catalog yet.
     pub(crate) fn add_logs(&mut self, logs: Vec<Stored<LogName>>) {
         self.logs.extend(logs);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::layout::{FullName, Name};
 use crate::store::{Store, StoreError};
 use crate::survey::Limits;
-use crate::{Catalog, Moment, Target, claim};
+use crate::{Catalog, Moment, PlanError, Target, claim};
 
 /// Allows for clock differences, for objects that span an hour, and for merged parts that await the hourly pruning.
 const MARGIN_MS: u64 = 3 * 3600 * 1000;
@@ -41,6 +41,14 @@ impl Focus {
     pub fn newest(outline: &Catalog) -> Self {
         outline.all_fulls().last().map_or_else(Self::default, |full| Self::around(full.name.time, None))
     }
+
+    /// Also covers the log objects that lead to the newest full backup, and to those of the hours before it.
+    pub fn leading_to_newest(outline: &Catalog) -> Self {
+        let Some(newest) = outline.all_fulls().last().map(|full| full.name) else { return Self::default() };
+        let fulls = outline.fulls(newest.line);
+        let start = fulls.iter().rfind(|full| full.name.time.0.saturating_add(MARGIN_MS) <= newest.time.0);
+        Self::around(start.unwrap_or(&fulls[0]).name.time.min(newest.time), None)
+    }
 }
 
 /// What a catalog knows about the log objects that it leaves out.
@@ -48,6 +56,8 @@ impl Focus {
 pub(crate) struct Scope {
     pub focus: Focus,
     pub is_abridged: bool,
+    /// Whether periods were skipped whose objects are needed only if a clock was set back.
+    pub has_skipped: bool,
     /// The time of each timeline's last log object, according to its claim record.
     pub ends: BTreeMap<u64, Moment>,
 }
@@ -100,7 +110,14 @@ impl Store {
             }
             None => Focus::newest(&outline),
         };
-        Ok(self.survey_focused(outline, Limits::RESTORE, focus).await?.catalog)
+        let catalog = self.survey_focused(outline, Limits::RESTORE, focus).await?.catalog;
+
+        // A restore reports no gap that retention explains, unless its target is in it.
+        let is_in_gap = matches!(catalog.plan(target, line), Err(PlanError::Hole { .. }));
+        if is_in_gap || !catalog.unexpected_gaps().is_empty() {
+            return self.confirm_gaps(catalog).await;
+        }
+        Ok(catalog)
     }
 
     /// Adds the log objects that lead to `full` from the previous full backup, if the catalog may lack them.
@@ -123,7 +140,8 @@ impl Store {
 
     /// Repeats the survey that has produced `catalog`.
     pub(crate) async fn survey_again(&self, catalog: &Catalog) -> Result<Catalog, StoreError> {
-        Ok(self.survey_focused(self.outline().await?, Limits::RESTORE, catalog.scope.focus).await?.catalog)
+        let survey = self.survey_focused(self.outline().await?, Limits::RESTORE, catalog.scope.focus).await?;
+        self.confirm_gaps(survey.catalog).await
     }
 }
 
@@ -131,6 +149,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::layout::LogName;
+    use crate::maintenance::maintain_and_check;
     use crate::records::{self, Shipper};
     use crate::retention::Policy;
 
@@ -209,6 +228,36 @@ mod tests {
                     .collect::<std::collections::HashSet<_>>()
             });
             assert!(expired.len() > 1000 && expired.is_subset(&allowed), "{retention}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pass_finds_a_gap_before_a_full_backup_that_it_has_not_checked() {
+        let last = 5 * PER_DAY;
+        for (lost, new_fulls) in [
+            (last - 1000, &[last - 10][..]),
+            (last - 11, &[last - 10]),
+            (last - 600, &[last - 30, last - 20, last - 10]),
+        ] {
+            let store = archive(5).await;
+            let revision = Some(lost as i64);
+            let log = LogName { level: 0, line: 1, first: lost, last: lost, revision, time: time(lost) };
+            store.delete(&Name::Log(log)).await.unwrap();
+            for index in new_fulls {
+                add_full(&store, 1, *index).await;
+            }
+
+            // Nothing is due for a merge at this time.
+            let pass = async |checked| {
+                let pass = maintain_and_check(&store, &Policy::default(), time(0), false, checked).await;
+                pass.unwrap().catalog.unwrap()
+            };
+            let first = pass(None).await;
+            assert!(first.is_abridged());
+            assert_eq!(first.gaps(1).len(), 1, "entry {lost}");
+
+            let routine = pass(first.all_fulls().last().map(|full| full.name)).await;
+            assert!(routine.all_logs().len() + 1000 < first.all_logs().len());
         }
     }
 }

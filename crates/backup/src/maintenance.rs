@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use crate::catalog::Stored;
 use crate::focus::Focus;
-use crate::layout::{LogName, Name};
+use crate::layout::{FullName, LogName, Name};
 use crate::merge::{Merge, Merged};
 use crate::records::{self, Mark};
 use crate::retention::Policy;
@@ -41,9 +41,36 @@ pub struct Pass {
 /// # Errors
 /// The archive cannot be listed, or a merge failed. The next pass does the remaining work.
 pub async fn maintain(store: &Store, policy: &Policy, now: Moment, prune: bool) -> Result<Pass, StoreError> {
-    let limits = Limits { covered: if prune { MAX_DELETIONS } else { 0 }, ..Limits::MEMBER };
     let outline = store.outline().await?;
     let focus = Focus::newest(&outline);
+    run_pass(store, outline, focus, policy, now, prune).await
+}
+
+/// Like [`maintain`], but the catalog also shows any gap before the newest full backup. `checked` is the newest full
+/// backup for which the caller already knows that.
+#[doc(hidden)]
+pub async fn maintain_and_check(
+    store: &Store,
+    policy: &Policy,
+    now: Moment,
+    prune: bool,
+    checked: Option<FullName>,
+) -> Result<Pass, StoreError> {
+    let outline = store.outline().await?;
+    let is_checked = outline.all_fulls().last().map(|full| full.name) == checked;
+    let focus = if is_checked { Focus::newest(&outline) } else { Focus::leading_to_newest(&outline) };
+    run_pass(store, outline, focus, policy, now, prune).await
+}
+
+async fn run_pass(
+    store: &Store,
+    outline: Catalog,
+    focus: Focus,
+    policy: &Policy,
+    now: Moment,
+    prune: bool,
+) -> Result<Pass, StoreError> {
+    let limits = Limits { covered: if prune { MAX_DELETIONS } else { 0 }, ..Limits::MEMBER };
     let survey = store.survey_focused(outline, limits, focus).await?;
 
     let mut has_more_to_delete = survey.has_more_covered;
@@ -232,7 +259,7 @@ pub fn deletions(catalog: &Catalog, policy: &Policy, now: Moment) -> Vec<Name> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::{FullName, MarkName};
+    use crate::layout::MarkName;
     use crate::merge::tests::chunk;
 
     #[tokio::test]

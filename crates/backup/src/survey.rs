@@ -5,7 +5,8 @@
 //! object names to skip the ranges that a higher level covers.
 //!
 //! Skipping assumes that time grows with the log index. If a clock was set back, objects can hide in a skipped range. The
-//! survey detects this by comparing its result with the shipper records, and then lists without skipping.
+//! survey detects this by comparing its result with the shipper records, and then lists without skipping. That covers only
+//! the entries after the newest full backup, so any other gap must pass [`Store::confirm_gaps`] before it is reported.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -72,7 +73,20 @@ impl Store {
     /// # Errors
     /// A request to the object storage failed.
     pub async fn survey(&self) -> Result<Catalog, StoreError> {
-        Ok(self.survey_within(Limits::RESTORE).await?.catalog)
+        self.confirm_gaps(self.survey_within(Limits::RESTORE).await?.catalog).await
+    }
+
+    /// If `catalog` has a gap, and its survey has skipped objects, lists the log objects again without skipping.
+    pub(crate) async fn confirm_gaps(&self, mut catalog: Catalog) -> Result<Catalog, StoreError> {
+        let has_gap = |line| catalog.runs(line).len() > 1 || !catalog.gaps(line).is_empty();
+        if !catalog.scope.has_skipped || !catalog.restorable_lines().any(has_gap) {
+            return Ok(catalog);
+        }
+
+        catalog.forget_logs();
+        let mut scan = Scan::new(self, catalog, Limits::RESTORE, false);
+        scan.run().await?;
+        Ok(scan.survey.catalog)
     }
 
     /// Like [`survey`](Self::survey), but limits the number of log objects in the result.
@@ -242,6 +256,7 @@ impl<'a> Scan<'a> {
             let found = self.level(level).await?;
             self.survey.catalog.add_logs(found);
         }
+        self.survey.catalog.scope.has_skipped = self.has_skipped;
         Ok(())
     }
 
@@ -438,8 +453,9 @@ mod tests {
             FullName { line: 1, index: 3110, revision: 1, time: log(0, 1, 3110).time, encrypted: false };
         store.put(&Name::Full(full), "x".into()).await.unwrap();
         let listed = store.requests().list;
-        let survey = store.survey().await.unwrap();
+        let survey = store.survey_within(Limits::MEMBER).await.unwrap().catalog;
         assert_eq!(store.requests().list - listed, 9, "one page per folder, and a second one of level 0");
+        assert_eq!(store.survey().await.unwrap().all_logs(), survey.all_logs(), "the gap is confirmed");
         assert_eq!(survey.all_logs().len(), 3 + 1 + 10);
         assert_eq!(survey.runs(1), store.catalog().await.unwrap().runs(1));
         let pruning = store.survey_within(Limits { covered: 100, ..Limits::MEMBER }).await.unwrap();
@@ -471,5 +487,30 @@ mod tests {
             store.put(&Name::Shipper { line: 1, epoch }, "{}".into()).await.unwrap();
         }
         assert_eq!(store.outline().await.unwrap().shippers, [(1, 2345)]);
+    }
+
+    #[tokio::test]
+    async fn a_clock_that_was_set_back_before_the_newest_full_backup_causes_no_gap() {
+        const HOUR: u64 = 3_600_000;
+        for (hidden, behind) in [(11..=15, 2 * HOUR), (2..=20, 8 * HOUR), (19..=20, START - HOUR)] {
+            let misdate = |log: LogName| {
+                if hidden.contains(&log.last) {
+                    LogName { time: before(log.time, behind), ..log }
+                } else {
+                    log
+                }
+            };
+            let store = archive(level_0(2..=30).map(misdate)).await;
+            let full =
+                FullName { line: 1, index: 20, revision: 1, time: log(0, 1, 20).time, encrypted: false };
+            store.put(&Name::Full(full), "x".into()).await.unwrap();
+
+            assert_eq!(store.survey().await.unwrap().runs(1).len(), 1, "{hidden:?}");
+            let target = crate::Target::Index(*hidden.start());
+            assert!(store.survey_for(target, None).await.unwrap().plan(target, None).is_ok(), "{hidden:?}");
+
+            store.delete(&Name::Log(misdate(log(0, 12, 12)))).await.unwrap();
+            assert_eq!(store.survey().await.unwrap().unexpected_gaps().len(), 1, "{hidden:?}");
+        }
     }
 }

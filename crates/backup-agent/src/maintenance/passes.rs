@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use backup::maintenance::{Pass, maintain};
+use backup::layout::FullName;
+use backup::maintenance::{Pass, maintain_and_check};
 use backup::members::Combined;
 use backup::store::StoreError;
 use backup::{Catalog, Moment};
@@ -46,6 +47,8 @@ pub(super) struct Passes {
     has_unlimited_retention: bool,
     /// The members that were last logged as having different settings.
     different: Vec<String>,
+    /// The newest full backup for which the reported window reflects a listing of the log objects that lead to it.
+    checked: Option<FullName>,
 }
 
 struct RunningPass {
@@ -75,6 +78,7 @@ impl Passes {
             prune_error: None,
             has_unlimited_retention: shipping.options.policy.window.is_none(),
             different: Vec::new(),
+            checked: None,
         }
     }
 
@@ -130,8 +134,12 @@ impl Passes {
 
         // After a jump of the wall clock, objects may only seem to have expired.
         let prunes = is_prune_due && is_clock_steady;
-        self.running =
-            Some(RunningPass { task: spawn_pass(shipping, time, prunes), started: now, expected, prunes });
+        self.running = Some(RunningPass {
+            task: spawn_pass(shipping, time, prunes, self.checked),
+            started: now,
+            expected,
+            prunes,
+        });
     }
 
     /// Handles the result of the running pass, if it has finished. Returns the gap that it has found, if any.
@@ -152,6 +160,7 @@ impl Passes {
                     && catalog.lists_end_of(timeline)
                 {
                     report_window(shipping, catalog, timeline);
+                    self.checked = catalog.all_fulls().last().map(|full| full.name);
                     return find_gap(catalog, timeline, expected);
                 }
             }
@@ -244,6 +253,7 @@ fn spawn_pass(
     shipping: &Shipping,
     time: Moment,
     prunes: bool,
+    checked: Option<FullName>,
 ) -> JoinHandle<Result<(Pass, Combined), StoreError>> {
     let now = shipping.host.now();
     let store = shipping.options.store.clone();
@@ -257,7 +267,7 @@ fn spawn_pass(
         if prunes {
             policy = removed.extend_policy(&store, policy, &members, now).await?;
         }
-        Ok((maintain(&store, &policy, time, prunes).await?, combined))
+        Ok((maintain_and_check(&store, &policy, time, prunes, checked).await?, combined))
     })
 }
 

@@ -4,7 +4,8 @@
 //! listing of a busy archive has only the oldest and the newest log objects, and the ones that it omits look like a gap.
 //! The start that was reported before then decides.
 //!
-//! Invariant: no known gap follows the reported start, because the full backup that closes a gap becomes the new start.
+//! Invariant: the log objects between two full backups in the window were listed at least once. The first pass after a
+//! takeover or a new full backup lists those that lead to it. Only the tools notice a later loss of such an object.
 //!
 //! | The log objects before the last run | Reported start | The window starts |
 //! |---|---|---|

@@ -205,6 +205,7 @@ impl Wanted {
         let is_certain = |choice: &Choice| {
             has_ends
                 && !choice.has_lost_end
+                && choice.archive.catalog.unexpected_gaps().is_empty()
                 && choice.archive.catalog.lists_logs_after(&choice.plan.full.name)
         };
         if is_whole || chosen.as_ref().is_ok_and(is_certain) {
