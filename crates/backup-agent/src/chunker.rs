@@ -14,6 +14,7 @@
 //! Invariant: entries are uploaded in order, and every gap is followed by a full backup.
 
 use std::collections::VecDeque;
+use std::mem::discriminant;
 use std::time::Duration;
 
 use backup::Moment;
@@ -24,7 +25,7 @@ use bytes::Bytes;
 use types::{Entry, LogPosition};
 
 use crate::completeness::Completeness;
-use crate::entry_times::EntryTimes;
+use crate::entry_times::{EntryTimes, Reading, provenance};
 use crate::shipper::Shipping;
 use crate::status::Operation;
 use crate::tap::Batch;
@@ -33,8 +34,6 @@ use crate::tap::Batch;
 const CHUNK_BYTES: usize = 8 << 20;
 /// Entries that cannot be read from the WAL for this long are considered lost.
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A time that is less precise than this many milliseconds is archived as a range.
-const PRECISION_MS: u64 = 2000;
 /// The term in the position of an entry that was not read. No entry has this term.
 pub(crate) const UNKNOWN_TERM: u64 = 0;
 
@@ -43,7 +42,7 @@ pub struct Chunker {
     pub timeline: u64,
     /// The last archived entry.
     pub stored: LogPosition,
-    /// The entries that are not archived yet were applied at or after this time.
+    /// The entries that are not archived yet were committed at or after this time.
     unarchived_since: Moment,
     pub completeness: Completeness,
     /// What the previous call to `next` saw. By the following call, the apply thread has passed all those entries to
@@ -85,7 +84,7 @@ pub enum Next {
 }
 
 impl Chunker {
-    /// Creates a chunker that continues after `stored`, the last archived entry. The entries that follow were applied
+    /// Creates a chunker that continues after `stored`, the last archived entry. The entries that follow were committed
     /// after `time`. The archive is known to have every entry that was committed before `until`.
     pub fn new(
         timeline: u64,
@@ -164,14 +163,14 @@ impl Chunker {
             self.completeness.archived_until(tapped.time);
             return Ok(Next::Nothing);
         }
-        let (builder, revision) = self.encode_batches(shipping);
+        let (builder, revision) = self.encode_batches(shipping, times);
         self.finish(builder, revision, shipping)
     }
 
     /// Samples the last applied entry, and returns up to which entry the tap must have received everything.
     fn poll(&mut self, shipping: &Shipping, times: &mut EntryTimes) -> Poll {
         let now = Poll { time: shipping.host.wall_clock(), applied: shipping.backend.consistent_position() };
-        times.record(now.applied.index, now.time);
+        times.record(Reading::take(now.applied.index, &*shipping.host), Moment::default());
         let before = std::mem::replace(&mut self.last_poll, now);
 
         // The apply thread passes an entry to the tap shortly after applying it. A stopping member applies no more.
@@ -240,13 +239,30 @@ impl Chunker {
         Builder::new(shipping.rules, shipping.cluster, shipping.member, self.timeline, self.stored)
     }
 
-    /// Encodes as many consecutive batches as fit into one chunk.
-    fn encode_batches(&mut self, shipping: &Shipping) -> (Builder, Option<i64>) {
-        let mut builder = self.builder(shipping);
+    /// Encodes as many consecutive batches as fit into one chunk, as far as their times are all precise or all estimated.
+    fn encode_batches(&mut self, shipping: &Shipping, times: &EntryTimes) -> (Builder, Option<i64>) {
+        let is_only_member = shipping.host.is_only_member();
+        let unarchived_since = self.unarchived_since;
+        let provenance_of = |batch: &Batch| {
+            let first = batch.first_index();
+            if is_only_member && !times.may_follow_clock_step(first) {
+                return Provenance::Recorded;
+            }
+            provenance(times.earliest(first).unwrap_or(unarchived_since), batch.time)
+        };
+
+        // The lower bound of the first batch holds for the later ones too.
+        let chunk_provenance = provenance_of(&self.waiting[0]);
+        let mut builder = self.builder(shipping).with_provenance(chunk_provenance);
         let mut revision = None;
         while let Some(batch) = self.waiting.front() {
             let next = builder.last().index + 1;
-            if batch.first_index() > next || !builder.takes(batch.time) || builder.len() >= CHUNK_BYTES {
+            let is_alike = discriminant(&provenance_of(batch)) == discriminant(&chunk_provenance);
+            if batch.first_index() > next
+                || !is_alike
+                || !builder.takes(batch.time)
+                || builder.len() >= CHUNK_BYTES
+            {
                 break;
             }
             let new = batch.entries.iter().filter(|entry| entry.index >= next);
@@ -267,18 +283,16 @@ impl Chunker {
         // The entries from the WAL were applied before the first waiting batch.
         let limit = self.waiting.front().map_or_else(|| shipping.host.wall_clock(), |batch| batch.time);
         let time_of = |entry: &Entry| {
-            let (earliest, latest) = times.bounds(entry.index);
-            let earliest = earliest.unwrap_or(self.unarchived_since);
-            let latest = latest.unwrap_or(limit).min(limit);
-            let is_precise = latest.0.saturating_sub(earliest.0) <= PRECISION_MS;
-            (latest, if is_precise { Provenance::Recorded } else { Provenance::Bounded { earliest } })
+            let earliest = times.earliest(entry.index).unwrap_or(self.unarchived_since);
+            let latest = times.latest(entry.index).unwrap_or(limit).min(limit);
+            (latest, provenance(earliest, latest))
         };
 
         let (_, chunk_provenance) = time_of(&entries[0]);
         let mut builder = self.builder(shipping).with_provenance(chunk_provenance);
         for entry in entries {
-            let (time, provenance) = time_of(entry);
-            if provenance != chunk_provenance || !builder.takes(time) {
+            let (time, entry_provenance) = time_of(entry);
+            if entry_provenance != chunk_provenance || !builder.takes(time) {
                 break;
             }
             builder.push(time, &redacted(entry));

@@ -1,96 +1,158 @@
-//! Samples when entries were applied. The WAL has no timestamps, so entries that are uploaded from it get their times
-//! from here. An index has up to two samples: when it was first seen, and when it was last seen. An entry was applied
-//! between the last sample before it and the first that includes it, and no time is ever guessed.
+//! Samples between which times each entry was committed. The WAL has no timestamps, and the time at which this member
+//! applies an entry is only an upper bound: a member that was paused, cut off or slow applies its entries late.
+//!
+//! | Bound | Evidence |
+//! |---|---|
+//! | Upper | This member had applied the entry at that time |
+//! | Lower | A leader confirmed that this member had every committed entry at that time, and it lacked this one |
+//!
+//! Bounds that are at most [`PRECISION_MS`] apart are archived as one time, and all others as a range. The first entry
+//! after a forward step of the wall clock keeps a lower bound from before the step, because either reading may be wrong.
 //!
 //! While there is a backlog, the samples are also saved to a file, in case the member stops before the object
-//! storage is available again. The file is `backup-times` in the member directory. Each sample in it is an index and a
-//! Unix time in milliseconds, both as big-endian 64-bit integers.
+//! storage is available again. The file is `backup-times` in the member directory. Each record in it is an index and a
+//! Unix time in milliseconds, both as big-endian 64-bit integers. The first record of an index is the upper bound of
+//! that entry, and the last is the lower bound of the next entry.
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use backend::Backend;
 use backup::Moment;
-use env::{Clock, Disk};
+use backup::chunk::Provenance;
+use env::Disk;
 use parking_lot::Mutex;
 
-use crate::tap::wall_clock;
+use crate::leader_contact::LeaderContact;
+use crate::tap::Tap;
 use crate::{Host, local_record};
 
 /// The interval between two samples.
 const INTERVAL: Duration = Duration::from_millis(250);
 
+/// A time that is less precise than this many milliseconds is archived as a range.
+const PRECISION_MS: u64 = 2000;
 /// The maximum number of samples. When it is exceeded, every other sample is dropped. Times then become less precise,
 /// and memory use stays at about 3 MiB.
-const MAX_SAMPLES: usize = 200_000;
+const MAX_SAMPLES: usize = 1 << 17;
 /// The number of samples after which the file is updated.
 const SAMPLES_PER_SAVE: usize = 40;
 /// A running member saves its samples only if an entry has waited this long for its upload, in milliseconds.
 const BACKLOG_MS: u64 = 3000;
 const FILE: &str = "backup-times";
-const SAMPLE_BYTES: usize = 16;
+const RECORD_BYTES: usize = 16;
 
-/// Samples of the applied index and the wall-clock time, in ascending order.
+/// Samples of the applied index, in ascending order.
 #[derive(Debug, Default)]
 pub struct EntryTimes {
-    samples: VecDeque<(u64, Moment)>,
+    samples: VecDeque<Sample>,
     /// See [`Host::recovered_index`]. A sample of a lower index would be a false lower bound.
     recovered_index: u64,
+    /// The last reading of the two clocks.
+    last_reading: Option<Reading>,
+    /// The entries of which one was the first after the last forward step of the wall clock.
+    after_clock_step: Option<RangeInclusive<u64>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    index: u64,
+    /// The entries up to `index` were committed before this time.
+    applied_by: Moment,
+    /// The later entries were committed after this time. It is the default if that is unknown.
+    next_after: Moment,
+}
+
+/// The last applied entry, and the two clocks just afterwards.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    pub index: u64,
+    pub monotonic: Duration,
+    pub time: Moment,
+}
+
+impl Reading {
+    pub fn take(index: u64, host: &(dyn Host + 'static)) -> Self {
+        Self { index, monotonic: host.now(), time: host.wall_clock() }
+    }
+
+    fn follows_clock_step(self, previous: Self) -> bool {
+        let elapsed = self.monotonic.saturating_sub(previous.monotonic).as_millis() as u64;
+        self.time.0.saturating_sub(previous.time.0) > elapsed + PRECISION_MS
+    }
+}
+
+/// Returns how to archive the time of an entry that was committed between these times.
+pub fn provenance(earliest: Moment, latest: Moment) -> Provenance {
+    let is_precise = latest.0.saturating_sub(earliest.0) <= PRECISION_MS;
+    if is_precise { Provenance::Recorded } else { Provenance::Bounded { earliest } }
 }
 
 /// Takes the samples, and keeps the file up to date.
 pub struct Sampler {
     pub times: Mutex<EntryTimes>,
     backend: Backend,
-    clock: Arc<dyn Clock>,
+    host: Arc<dyn Host>,
     file: File,
 }
 
 impl Sampler {
     /// Loads the saved samples and starts a task that adds new ones. The task runs until the runtime shuts down,
     /// regardless of the state of the object storage.
-    pub fn start(backend: Backend, host: &dyn Host, member_dir: &Path) -> Arc<Self> {
+    pub fn start(backend: Backend, host: Arc<dyn Host>, tap: Tap, member_dir: &Path) -> Arc<Self> {
         let file = File::new(host.disk().clone(), member_dir);
         // Without the saved samples, the bounds are only wider.
         let times = Mutex::new(EntryTimes {
             samples: file.read().unwrap_or_default(),
             recovered_index: host.recovered_index(),
+            ..EntryTimes::default()
         });
-        let sampler = Arc::new(Self { times, backend, clock: host.clock().clone(), file });
+        let sampler = Arc::new(Self { times, backend, host, file });
 
-        let running = sampler.clone();
-        tokio::spawn(async move {
-            loop {
-                for _ in 0..SAMPLES_PER_SAVE {
-                    running.sample();
-                    tokio::time::sleep(INTERVAL).await;
-                }
-                running.save(BACKLOG_MS);
-            }
-        });
+        tokio::spawn(sampler.clone().run(tap));
         sampler
+    }
+
+    async fn run(self: Arc<Self>, tap: Tap) {
+        let mut contact = LeaderContact::new(self.host.clone());
+        loop {
+            for _ in 0..SAMPLES_PER_SAVE {
+                let is_current =
+                    provenance(contact.applied_until(), self.host.wall_clock()) == Provenance::Recorded;
+                if !is_current && !self.host.is_only_member() {
+                    tap.forget_revision_times();
+                }
+
+                contact.poll();
+                self.sample(contact.applied_until());
+                tokio::time::sleep(INTERVAL).await;
+            }
+            self.save(BACKLOG_MS);
+        }
     }
 
     /// Saves the times of all entries that are not uploaded.
     pub fn finish(&self) {
-        self.sample();
+        self.sample(Moment::default());
         self.save(0);
     }
 
-    fn sample(&self) {
-        self.times.lock().record(self.backend.consistent_position().index, wall_clock(&*self.clock));
+    fn sample(&self, confirmed: Moment) {
+        let reading = Reading::take(self.backend.consistent_position().index, &*self.host);
+        self.times.lock().record(reading, confirmed);
     }
 
     /// Writes the file if an entry has waited for `backlog_ms`, and deletes it otherwise.
     fn save(&self, backlog_ms: u64) {
         let samples = self.times.lock().samples.clone();
-        // The first index is that of an uploaded entry.
-        let oldest_waiting = samples.iter().find(|(index, _)| *index > samples[0].0);
-        let has_backlog =
-            oldest_waiting.is_some_and(|(_, time)| time.0.abs_diff(wall_clock(&*self.clock).0) >= backlog_ms);
+        // The first sample is that of an uploaded entry.
+        let has_backlog = samples
+            .get(1)
+            .is_some_and(|waiting| waiting.applied_by.0.abs_diff(self.host.wall_clock().0) >= backlog_ms);
 
         // Errors are ignored. Without the file, the bounds are only wider after a restart.
         let _ = if has_backlog { self.file.write(&samples) } else { self.file.remove() };
@@ -98,32 +160,58 @@ impl Sampler {
 }
 
 impl EntryTimes {
-    /// Records that `index` is the last applied entry at `now`.
-    pub fn record(&mut self, index: u64, now: Moment) {
-        if index < self.recovered_index || self.samples.back().is_some_and(|(last, _)| *last > index) {
-            return;
-        }
-        // If the index has two samples already, the new one replaces the later.
-        if self.samples.iter().nth_back(1).is_some_and(|(first_seen, _)| *first_seen == index) {
-            self.samples.pop_back();
+    /// Adds a reading. It must include every entry that was committed before `confirmed`, which may be the default time.
+    pub fn record(&mut self, reading: Reading, confirmed: Moment) {
+        let Reading { index, time, .. } = reading;
+        if let Some(previous) = self.last_reading.replace(reading)
+            && reading.follows_clock_step(previous)
+        {
+            self.after_clock_step = Some(previous.index + 1..=index + 1);
         }
 
-        self.samples.push_back((index, now));
+        let last = self.samples.back().copied();
+        if index < self.recovered_index || last.is_some_and(|last| last.index > index) {
+            return;
+        }
+
+        let next_after = if confirmed == Moment::default() || self.may_follow_clock_step(index + 1) {
+            last.map(|last| last.next_after).unwrap_or_default()
+        } else {
+            confirmed
+        };
+        match self.samples.back_mut() {
+            Some(last) if last.index == index => last.next_after = next_after,
+            Some(_) | None => self.samples.push_back(Sample { index, applied_by: time, next_after }),
+        }
+
         if self.samples.len() > MAX_SAMPLES {
             self.samples = self.samples.iter().copied().step_by(2).collect();
         }
     }
 
-    /// Returns the times between which an entry was applied, as far as the samples show.
-    pub fn bounds(&self, index: u64) -> (Option<Moment>, Option<Moment>) {
-        let position = self.samples.partition_point(|(sampled, _)| *sampled < index);
-        let time = |position: usize| self.samples.get(position).map(|(_, time)| *time);
-        (position.checked_sub(1).and_then(time), time(position))
+    /// Returns whether the entry may be the first after the last forward step of the wall clock.
+    pub fn may_follow_clock_step(&self, index: u64) -> bool {
+        self.after_clock_step.as_ref().is_some_and(|entries| entries.contains(&index))
+    }
+
+    /// Returns a time after which the entry was committed, if the samples show one.
+    pub fn earliest(&self, index: u64) -> Option<Moment> {
+        let previous = self.samples[self.first_including(index).checked_sub(1)?];
+        (previous.next_after > Moment::default()).then_some(previous.next_after)
+    }
+
+    /// Returns a time before which the entry was committed, if the samples show one.
+    pub fn latest(&self, index: u64) -> Option<Moment> {
+        self.samples.get(self.first_including(index)).map(|sample| sample.applied_by)
+    }
+
+    fn first_including(&self, index: u64) -> usize {
+        self.samples.partition_point(|sample| sample.index < index)
     }
 
     /// Drops the samples that are needed only for entries up to `index`.
     pub fn forget(&mut self, index: u64) {
-        while self.samples.get(1).is_some_and(|(second, _)| *second <= index) {
+        while self.samples.get(1).is_some_and(|second| second.index <= index) {
             self.samples.pop_front();
         }
     }
@@ -139,16 +227,27 @@ impl File {
         Self { disk, path: member_dir.join(FILE) }
     }
 
-    fn read(&self) -> io::Result<VecDeque<(u64, Moment)>> {
+    fn read(&self) -> io::Result<VecDeque<Sample>> {
         let bytes = local_record::read_file(&*self.disk, &self.path)?;
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let sample = |bytes: &[u8]| (number(&bytes[..8]), Moment(number(&bytes[8..])));
-        Ok(bytes.chunks_exact(SAMPLE_BYTES).map(sample).collect())
+
+        let mut samples = VecDeque::<Sample>::new();
+        for record in bytes.chunks_exact(RECORD_BYTES) {
+            let index = number(&record[..8]);
+            let time = Moment(number(&record[8..]));
+            match samples.back_mut() {
+                Some(last) if last.index == index => last.next_after = time,
+                Some(_) | None => samples.push_back(Sample { index, applied_by: time, next_after: time }),
+            }
+        }
+        Ok(samples)
     }
 
-    fn write(&self, samples: &VecDeque<(u64, Moment)>) -> io::Result<()> {
-        let bytes = samples.iter().flat_map(|(index, time)| [index.to_be_bytes(), time.0.to_be_bytes()]);
-        env::small_file::replace(&*self.disk, &self.path, &bytes.flatten().collect::<Vec<_>>())
+    fn write(&self, samples: &VecDeque<Sample>) -> io::Result<()> {
+        let numbers = samples
+            .iter()
+            .flat_map(|sample| [sample.index, sample.applied_by.0, sample.index, sample.next_after.0]);
+        env::small_file::replace(&*self.disk, &self.path, &Vec::from_iter(numbers.flat_map(u64::to_be_bytes)))
     }
 
     fn remove(&self) -> io::Result<()> {
@@ -162,49 +261,99 @@ mod tests {
 
     use super::*;
 
+    /// Records readings of steady clocks. Each is an index, a time, and the time that a leader has confirmed.
+    fn record(times: &mut EntryTimes, readings: &[(u64, u64, u64)]) {
+        for &(index, time, confirmed) in readings {
+            let reading = Reading { index, monotonic: Duration::from_millis(time), time: Moment(time) };
+            times.record(reading, Moment(confirmed));
+        }
+    }
+
     fn bounds(times: &EntryTimes, index: u64) -> [u64; 2] {
-        <[_; 2]>::from(times.bounds(index)).map(|time| time.unwrap_or_default().0)
+        [times.earliest(index), times.latest(index)].map(|time| time.unwrap_or_default().0)
     }
 
     #[test]
-    fn an_entry_lies_between_two_samples() {
+    fn an_entry_lies_between_a_confirmation_and_the_first_sample_that_has_it() {
         let mut times = EntryTimes::default();
-        for (index, second) in [(10, 1), (10, 2), (10, 7), (15, 8), (20, 9)] {
-            times.record(index, Moment(second));
-        }
+        record(&mut times, &[(10, 1, 0), (10, 2, 1), (10, 7, 6), (15, 8, 7), (20, 9, 8)]);
 
         let all = |times: &EntryTimes| [10, 11, 15, 16, 21].map(|index| bounds(times, index));
-        assert_eq!(all(&times), [[0, 1], [7, 8], [7, 8], [8, 9], [9, 0]]);
+        assert_eq!(all(&times), [[0, 1], [6, 8], [6, 8], [7, 9], [8, 0]]);
         times.forget(14);
-        assert_eq!(all(&times)[2..], [[7, 8], [8, 9], [9, 0]]);
+        assert_eq!(all(&times)[2..], [[6, 8], [7, 9], [8, 0]]);
         times.forget(17);
         assert_eq!(times.samples.len(), 2);
     }
 
     #[test]
+    fn entries_that_are_applied_late_have_a_range_of_times() {
+        for (case, readings) in [
+            ("paused", &[(20, 16_000, 900)][..]),
+            ("cut off", &[(10, 8000, 900), (10, 15_750, 900), (20, 16_000, 900)]),
+            ("slow", &[(12, 8000, 900), (19, 15_750, 0), (20, 16_000, 900)]),
+        ] {
+            let mut times = EntryTimes::default();
+            record(&mut times, &[(10, 1000, 900)]);
+            record(&mut times, readings);
+            record(&mut times, &[(20, 16_250, 16_000), (21, 16_500, 16_250)]);
+
+            let archived = |index| provenance(times.earliest(index).unwrap(), times.latest(index).unwrap());
+            assert_eq!(archived(20), Provenance::Bounded { earliest: Moment(900) }, "{case}");
+            assert_eq!(archived(21), Provenance::Recorded, "{case}");
+        }
+    }
+
+    #[test]
+    fn the_first_entry_after_a_clock_step_keeps_its_earlier_lower_bound() {
+        let mut times = EntryTimes::default();
+        record(&mut times, &[(10, 1000, 1000)]);
+        for (index, millis) in [(10, 1250), (10, 1500), (11, 1750), (12, 2000)] {
+            let time = Moment(600_000 + millis);
+            times.record(Reading { index, monotonic: Duration::from_millis(millis), time }, time);
+        }
+
+        assert_eq!([11, 12].map(|index| bounds(&times, index)), [[1000, 601_750], [601_750, 602_000]]);
+    }
+
+    #[test]
     fn memory_is_bounded() {
         let mut times = EntryTimes::default();
-        (0..1_000_000).for_each(|number| times.record(number, Moment(number)));
+        (0..1_000_000).for_each(|number| record(&mut times, &[(number, number, number)]));
         assert!(times.samples.len() <= MAX_SAMPLES);
         let [_, time] = bounds(&times, 1000);
-        assert!((1000..1000 + 256).contains(&time), "the oldest times are the least precise: {time}");
+        assert!((1000..=1000 + (1 << 14)).contains(&time), "the oldest times are the least precise: {time}");
     }
 
     #[test]
     fn samples_survive_a_crash() {
         let file = File::new(Arc::new(SimDisk::new()), Path::new(""));
         assert!(file.read().is_err(), "the file does not exist yet");
-        file.write(&VecDeque::from([(10, Moment(1)), (1 << 40, Moment(1_797_751_503_123))])).unwrap();
-        let mut times = EntryTimes { samples: file.read().unwrap(), recovered_index: (1 << 40) + 7 };
-        times.record((1 << 40) + 6, Moment(1_797_751_599_900));
-        times.record((1 << 40) + 9, Moment(1_797_751_600_000));
+        let mut before = EntryTimes::default();
+        record(&mut before, &[(10, 2, 1), (1 << 40, 1_797_751_503_123, 1_797_751_503_000)]);
+        file.write(&before.samples).unwrap();
+
+        let samples = file.read().unwrap();
+        let mut times = EntryTimes { samples, recovered_index: (1 << 40) + 7, ..EntryTimes::default() };
+        record(&mut times, &[((1 << 40) + 6, 1_797_751_599_900, 1_797_751_599_900)]);
+        record(&mut times, &[((1 << 40) + 9, 1_797_751_600_000, 0)]);
         assert_eq!(bounds(&times, 11), [1, 1_797_751_503_123]);
         assert_eq!(
             bounds(&times, (1 << 40) + 7),
-            [1_797_751_503_123, 1_797_751_600_000],
+            [1_797_751_503_000, 1_797_751_600_000],
             "it was not sampled before the crash"
         );
         file.remove().unwrap();
         file.remove().unwrap();
+    }
+
+    #[test]
+    fn a_file_with_one_or_two_records_for_an_index_is_read() {
+        let file = File::new(Arc::new(SimDisk::new()), Path::new(""));
+        let bytes = [10_u64, 1, 10, 7, 15, 8, 20, 9].map(u64::to_be_bytes).concat();
+        env::small_file::replace(&*file.disk, &file.path, &bytes).unwrap();
+
+        let times = EntryTimes { samples: file.read().unwrap(), ..EntryTimes::default() };
+        assert_eq!([10, 11, 16].map(|index| bounds(&times, index)), [[0, 1], [7, 8], [8, 9]]);
     }
 }

@@ -59,6 +59,11 @@ impl dyn Host {
         self.clock().now()
     }
 
+    /// Returns whether the cluster has no other member. No write is then acknowledged before this member applies it.
+    pub(crate) fn is_only_member(&self) -> bool {
+        self.members().len() == 1
+    }
+
     /// Reads the wall clock.
     pub(crate) fn wall_clock(&self) -> Moment {
         wall_clock(&**self.clock())

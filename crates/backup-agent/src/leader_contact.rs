@@ -109,8 +109,12 @@ impl LeaderContact {
             && self.host.now().saturating_sub(self.known.at) < 2 * READ_INDEX_TIMEOUT
     }
 
-    /// Returns a wall-clock time such that this member has applied every entry that was committed before it. A
-    /// confirmation from the leader shows in this value one call of `poll` later.
+    /// Returns a wall-clock time such that this member has applied every entry that was committed before it.
+    pub fn applied_until(&self) -> Moment {
+        self.known.time
+    }
+
+    /// Like [`applied_until`](Self::applied_until), but a confirmation shows in this value one call of `poll` later.
     pub fn confirmed_until(&self) -> Moment {
         self.confirmed_until
     }

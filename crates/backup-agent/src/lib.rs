@@ -45,6 +45,7 @@ mod maintenance;
 mod memory_guard;
 pub mod panics;
 mod rate;
+mod renewals;
 mod repair_source;
 mod request_error;
 mod revision_times;

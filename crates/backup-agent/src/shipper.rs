@@ -46,6 +46,7 @@ use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
 use crate::leader_contact::LeaderContact;
 use crate::local_record::UnreadableRecord;
+use crate::renewals::Renewals;
 use crate::scratch_restore::ScratchRestore;
 use crate::status::{Operation, Reporter};
 use crate::tap::Tap;
@@ -97,6 +98,7 @@ pub struct Shipping {
     pub destination: Destination,
     /// The state of the peer connection to the member that currently uploads (the holder of the upload claim).
     pub holder: HolderLink,
+    pub renewals: Renewals,
     pub full_uploader: FullUploader,
     /// Becomes true when the member has applied its last entry.
     pub stopping: watch::Receiver<bool>,
@@ -373,7 +375,11 @@ impl Shipping {
             if let ArchiveCheck::Required = check {
                 self.destination.check(store, &state.manifest).await?;
             }
-            Ok(state.claim.poll(store, now, stored).await?)
+            let role = state.claim.poll(store, now, stored).await?;
+            if role == Role::Ships {
+                self.reporter.saw_write(Duration::ZERO);
+            }
+            Ok(role)
         };
         let timeout = |_| ShippingError::Timeout(store.url().to_owned());
         tokio::time::timeout(CLAIM_TIMEOUT, poll).await.map_err(timeout)?

@@ -1,4 +1,7 @@
 //! Reports the state of the backup: in the server log, in metrics, and in the response to `etcdctl backup status`.
+//!
+//! Invariant: a status with a full backup and without an error rests on a recent write to the archive, of a log object or
+//! of the upload claim.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +22,8 @@ const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 const STEP_TIMEOUT: Duration = Duration::from_secs(25);
 /// Uploads that are later than this are reported as an error.
 const MAX_LAG: Duration = Duration::from_secs(60);
+/// How long a write to the archive shows that backups are stored. The claim is renewed at least twice as often.
+pub const PROOF_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A part of the backup that fails and recovers independently. Each has at most one current error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +139,8 @@ struct State {
     waits_for: Option<MemberId>,
     /// The current step of the worker, and when it began.
     step: (&'static str, Duration),
+    /// When the last known write to the archive stops showing that backups are stored.
+    proof_expires: Duration,
 }
 
 impl Reporter {
@@ -150,14 +157,28 @@ impl Reporter {
         host.metrics().backup_last_full.with([]);
         let status = BackupStatusResponse { url: url.to_owned(), ..BackupStatusResponse::default() };
         let step = ("opening the archive", host.now());
-        let state = State { status, errors: Default::default(), waits_for: None, step };
+        let state = State {
+            status,
+            errors: Default::default(),
+            waits_for: None,
+            step,
+            proof_expires: Duration::ZERO,
+        };
         Self { host, url: url.to_owned(), state: Arc::new(Mutex::new(state)) }
     }
 
     /// Returns the response to `etcdctl backup status`.
     pub fn status(&self) -> BackupStatusResponse {
         let state = self.state.lock();
-        let errors = state.errors.iter().flatten().map(|(text, _)| text.clone()).collect();
+        let mut errors = Vec::from_iter(state.errors.iter().flatten().map(|(text, _)| text.clone()));
+
+        // This is not logged, because it holds for a moment at each start. A lasting cause becomes an error of its own.
+        if errors.is_empty() && state.status.last_full > 0 && self.host.now() >= state.proof_expires {
+            errors.push(format!(
+                "this member has seen no write to the archive in the last {} seconds. If it has just started, ask again",
+                PROOF_LIFETIME.as_secs()
+            ));
+        }
         BackupStatusResponse { errors, ..state.status.clone() }
     }
 
@@ -325,6 +346,11 @@ impl Reporter {
         }
     }
 
+    /// Records that some member wrote to the archive `age` ago.
+    pub fn saw_write(&self, age: Duration) {
+        self.state.lock().proof_expires = self.host.now() + PROOF_LIFETIME.saturating_sub(age);
+    }
+
     /// Records how late the last uploaded entry was.
     pub fn set_lag(&self, lag: Duration) {
         if lag <= MAX_LAG {
@@ -490,11 +516,28 @@ pub(super) mod tests {
             let status = standby.status();
             (status.window_start, status.last_full, status.stored_until, status.errors)
         };
+        standby.saw_write(Duration::ZERO);
         shipper.set_last_full(Moment(3));
         shipper.set_last_full(Moment(7));
         assert_eq!(shown(), (3, 7, 9, vec![]));
         shipper.set_window_start(None);
         shipper.report_error(Operation::Full, "no space");
         assert_eq!(shown(), (0, 0, 9, vec!["member m1: no space".to_owned()]));
+    }
+
+    #[test]
+    fn a_status_without_errors_needs_a_recent_write() {
+        let (member, clock) = reporter();
+        let is_healthy_after = |seconds| {
+            clock.advance(Duration::from_secs(seconds));
+            member.status().errors.is_empty()
+        };
+        member.set_last_full(Moment(3));
+        assert!(!is_healthy_after(0), "an old full backup shows no recent write");
+
+        member.saw_write(Duration::from_secs(20));
+        assert_eq!([39, 1].map(is_healthy_after), [true, false]);
+        member.saw_write(Duration::ZERO);
+        assert_eq!([59, 1].map(is_healthy_after), [true, false]);
     }
 }

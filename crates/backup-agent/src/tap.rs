@@ -189,6 +189,11 @@ impl Tap {
         self.shared.revision_times.lock().at(time)
     }
 
+    /// Discards the times of the recent revisions, because this member may have applied them late.
+    pub(crate) fn forget_revision_times(&self) {
+        *self.shared.revision_times.lock() = RevisionTimes::default();
+    }
+
     /// Returns the size of the buffered entries in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.shared.waiting.lock().bytes

@@ -16,6 +16,7 @@ use crate::destination::{Destination, DestinationError};
 use crate::entry_times::Sampler;
 use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
+use crate::renewals::Renewals;
 use crate::rpc::ArchiveHandler;
 use crate::scratch_restore::ScratchRestore;
 use crate::shipper::Shipping;
@@ -89,7 +90,12 @@ impl Worker {
     pub async fn run(self) {
         let baseline = self.baseline.clone();
         baseline.save();
-        let sampler = Sampler::start(self.setup.store.backend().clone(), &*self.host, &self.setup.member_dir);
+        let sampler = Sampler::start(
+            self.setup.store.backend().clone(),
+            self.host.clone(),
+            self.tap.clone(),
+            &self.setup.member_dir,
+        );
 
         let mut stopping = self.stopping.clone();
         let closing = watch::Sender::new(false);
@@ -148,6 +154,7 @@ impl Worker {
             ),
             origin_file: self.setup.member_dir.join(backup::records::ORIGIN_FILE),
             holder: HolderLink::new(host.clone()),
+            renewals: Renewals::default(),
             clock_check: ClockCheck::default(),
             removed_members: backup::members::RemovedMembers::default(),
             cluster: self.setup.cluster_id,

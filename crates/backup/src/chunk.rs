@@ -82,9 +82,9 @@ pub struct Rules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Provenance {
-    /// A member noted the times while it applied the entries.
+    /// A member noted the times while it applied the entries, shortly after they were committed.
     Recorded,
-    /// Each entry was applied between `earliest` and its stated time.
+    /// Each entry was committed between `earliest` and its stated time.
     Bounded { earliest: Moment },
     /// The entries are from a copied WAL, and have the time of the import. They are verified if their replay has matched
     /// a later snapshot.

@@ -284,6 +284,21 @@ impl Claim {
         self.renew(store).await.map(drop)
     }
 
+    /// Returns when the record that the last poll has read was written, by the clock of the claim's holder.
+    #[doc(hidden)]
+    pub fn holder_renewed(&self) -> Option<Moment> {
+        match &self.state {
+            State::Watching { seen, .. } => seen.as_ref().map(|record| record.renewed),
+            State::Holding { .. } => None,
+        }
+    }
+
+    /// Returns whether the claim has a newer epoch than this member knows. It costs one read.
+    #[doc(hidden)]
+    pub async fn is_taken_over(&self, store: &Store) -> Result<bool, StoreError> {
+        Ok(read(store, self.line, self.epoch + 1).await?.is_some())
+    }
+
     /// Returns the timeline.
     pub fn line(&self) -> u64 {
         self.line
@@ -496,6 +511,7 @@ mod tests {
         }
         assert_eq!(poll(&store, &mut [&mut two, &mut three], 18).await, [true, false]);
         assert!(!one.holds(Duration::from_secs(18)));
+        assert!(one.is_taken_over(&store).await.unwrap() && !two.is_taken_over(&store).await.unwrap());
         assert_eq!(poll(&store, &mut [&mut one, &mut two, &mut three], 19).await, [false, true, false]);
     }
 

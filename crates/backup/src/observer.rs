@@ -56,6 +56,8 @@ pub struct Replayed {
     pub is_unverified: bool,
     /// Set if the first entry that was left out may have been applied before the target time.
     pub uncertain: Option<UncertainPeriod>,
+    /// The lower bound of [`Restored::time`], if that time is only an upper bound.
+    pub earliest_time: Option<Moment>,
 }
 
 /// A period in which the archive has all changes, but not their times.

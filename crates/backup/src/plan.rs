@@ -115,13 +115,15 @@ impl Plan {
     pub async fn is_complete(&self, store: &Store, catalog: &Catalog) -> Result<bool, StoreError> {
         let Target::Time(wanted) = self.target else { return Ok(true) };
         let end = self.logs.last().map_or(self.full.name.time, |log| log.name.time);
+        let uploader = claim::last_shipper(store, catalog, self.line).await?;
+
         // The plan is also complete if a full backup that was taken after the target time ends at the plan's last
-        // entry. That proves that nothing was written between that entry and the target time.
+        // entry. That proves that nothing was written in between, unless the member was cut off from its cluster.
         let last = self.logs.last().map_or(self.full.name.index, |log| log.name.last);
-        let is_confirmed =
+        let has_later_full =
             catalog.fulls(self.line).iter().any(|full| full.name.index == last && full.name.time > wanted);
-        let until = claim::stored_until(store, catalog, self.line).await?;
-        Ok(end > wanted || is_confirmed || until.is_some_and(|until| until > wanted))
+        let is_confirmed = has_later_full && uploader.as_ref().is_none_or(|record| record.hears);
+        Ok(end > wanted || is_confirmed || uploader.is_some_and(|record| record.until > wanted))
     }
 
     /// Checks whether the plan ends before entries that were uploaded and that the target may need. If so, returns the
@@ -291,6 +293,7 @@ mod tests {
     use super::*;
     use crate::catalog::tests::archive;
     use crate::layout::Name;
+    use crate::records::{self, Shipper};
 
     /// Returns the index of the plan's full backup, and the last index of its log objects.
     fn check(catalog: &Catalog, target: Target) -> Result<(u64, u64), PlanError> {
@@ -325,6 +328,24 @@ mod tests {
         for (time, expected) in [(15_000, true), (25_000, false)] {
             let plan = catalog.plan(Target::Time(Moment(time)), None).unwrap();
             assert_eq!(plan.is_complete(&Store::in_memory(), &catalog).await.unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_full_backup_of_a_member_that_is_cut_off_confirms_nothing() {
+        let names = [
+            "full/19700101T000010.000Z-r5-i9-l1.db.zst",
+            "full/19700101T000020.000Z-r5-i9-l1.db.zst",
+            "shipper/1-1.json",
+        ];
+        let catalog = Catalog::new(names.map(|name| (name.to_owned(), 1)));
+        let plan = catalog.plan(Target::Time(Moment(15_000)), None).unwrap();
+
+        for hears in [true, false] {
+            let store = Store::in_memory();
+            let record = Shipper { shipped: 9, until: Moment(11_000), hears, ..Shipper::default() };
+            store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&record)).await.unwrap();
+            assert_eq!(plan.is_complete(&store, &catalog).await.unwrap(), hears);
         }
     }
 

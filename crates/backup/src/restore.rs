@@ -13,7 +13,7 @@ use std::sync::Arc;
 use env::Disk;
 
 use crate::age::{AgeError, Identity};
-use crate::chunk::ChunkError;
+use crate::chunk::{ChunkError, Provenance};
 use crate::full::UnpackError;
 use crate::full_download::download_full;
 use crate::layout::{FullName, LogName, Name};
@@ -238,6 +238,7 @@ pub(crate) async fn replay_logs(
         identities,
         replay: None,
         uncertain: None,
+        earliest_time: None,
         restored,
         revisions: RevisionCheck::new(revision),
     };
@@ -308,8 +309,12 @@ pub(crate) async fn replay_logs(
     }
     work.replay.map_or(Ok(()), Replay::finish)?;
 
-    let replayed =
-        Replayed { restored: work.restored, is_unverified: unverified.is_some(), uncertain: work.uncertain };
+    let replayed = Replayed {
+        restored: work.restored,
+        is_unverified: unverified.is_some(),
+        uncertain: work.uncertain,
+        earliest_time: work.earliest_time,
+    };
     Ok((replayed, work.revisions.mismatch))
 }
 
@@ -321,6 +326,7 @@ struct LogReplay<'a> {
     identities: &'a [Identity],
     replay: Option<Replay>,
     uncertain: Option<UncertainPeriod>,
+    earliest_time: Option<Moment>,
     restored: Restored,
     revisions: RevisionCheck,
 }
@@ -366,8 +372,17 @@ impl LogReplay<'_> {
             }
             let applied = replay.apply_observed(header.rules, header.provenance, &entries, observer);
             (self.restored.index, self.restored.revision) = (replay.position().index, replay.revision());
-            let newest = entries.iter().rfind(|timed| timed.entry.index <= self.restored.index);
-            self.restored.time = newest.map_or(self.restored.time, |timed| timed.time);
+
+            // Objects can overlap, and this one may give a later time to an entry that is already applied.
+            if let Some(newest) = entries.iter().rfind(|timed| timed.entry.index <= self.restored.index)
+                && !matches!(self.target, Target::Time(wanted) if newest.time > wanted)
+            {
+                self.restored.time = newest.time;
+                self.earliest_time = match header.provenance {
+                    Provenance::Bounded { earliest } => Some(earliest),
+                    Provenance::Recorded | Provenance::Imported { .. } => None,
+                };
+            }
 
             if let (Target::Time(wanted), Ok(Progress::Reached)) = (self.target, &applied) {
                 let latest = header.last_time;

@@ -13,7 +13,7 @@ use types::MemberId;
 
 use super::{ArchiveCheck, ClaimState, POLL_INTERVAL, Shipping, ShippingError, WAITING};
 use crate::entry_times::EntryTimes;
-use crate::status::Operation;
+use crate::status::{Operation, PROOF_LIFETIME};
 
 /// How long a member that stands by keeps its initial snapshot after an offline change. The claim that it sees may be a
 /// leftover from before the restart, which expires within this time.
@@ -64,10 +64,10 @@ impl Shipping {
                     return Err(ShippingError::Unencrypted(self.options.store.url().to_owned()));
                 }
                 self.tap.close();
-                self.reporter.clear_error(Operation::Log);
 
                 holder = other.as_ref().map(|other| other.member);
                 if let Some(other) = other {
+                    self.note_renewal(&other, state.claim.holder_renewed().unwrap_or_default());
                     self.reporter.stands_by(&other, report);
                     if now >= snapshot_deadline || !self.may_need_initial_snapshot(&other) {
                         drop(self.tap.take_initial_snapshot());
@@ -80,6 +80,16 @@ impl Shipping {
             if self.is_stopping() {
                 return Ok(Standby::Stopping);
             }
+        }
+    }
+
+    /// Clears this member's upload error if the holder's record, which is dated `written`, shows a recent write.
+    fn note_renewal(&mut self, record: &Shipper, written: Moment) {
+        if let Some(age) = self.renewals.age_if_new(record, written, self.host.now(), self.host.wall_clock())
+            && age < PROOF_LIFETIME
+        {
+            self.reporter.saw_write(age);
+            self.reporter.clear_error(Operation::Log);
         }
     }
 

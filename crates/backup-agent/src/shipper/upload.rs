@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use backup::Moment;
 use backup::attach::Attached;
+use backup::chunk::Provenance;
 use backup::claim::{self, Role};
 use backup::layout::Name;
 use backup::records::Report;
@@ -44,6 +45,8 @@ pub(super) enum Shipped {
     Nothing,
     /// Entries are waiting, but cannot be read from the WAL yet.
     Unreadable,
+    /// Another member has taken over, and uploads these entries with better times.
+    TakenOver,
 }
 
 /// Whether this member still holds the claim after a renewal.
@@ -119,6 +122,10 @@ impl Shipping {
                 match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await {
                     Ok(Shipped::Partial) => next_upload = now,
                     Ok(Shipped::All | Shipped::Nothing | Shipped::Unreadable) => {}
+                    Ok(Shipped::TakenOver) => {
+                        self.holder.displaced();
+                        return Ok(());
+                    }
                     Err(error) if error.is_outage() => {
                         self.reporter.report_error(Operation::Log, &error.to_string())
                     }
@@ -142,6 +149,7 @@ impl Shipping {
             match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await? {
                 Shipped::Partial | Shipped::All => self.report_pending(&chunker),
                 Shipped::Nothing => break,
+                Shipped::TakenOver => return Ok(()),
                 Shipped::Unreadable => {
                     log::warn!("stopping before the last log entries are in the backup archive, because they cannot be read from the WAL; the next member that ships backups continues from here",
                         "url" => self.options.store.url(), "last-stored-index" => chunker.stored.index);
@@ -188,7 +196,7 @@ impl Shipping {
             drop(self.tap.take_initial_snapshot());
         }
 
-        let chunker = self.start_chunker(attached, state.claim.until(), is_new_timeline);
+        let chunker = self.start_chunker(attached, state.claim.stored(), is_new_timeline);
         self.take_over_status(state, attached, chunker.stored.index);
 
         // A new timeline gets a full backup anyway.
@@ -203,16 +211,24 @@ impl Shipping {
     }
 
     /// Returns a chunker that starts where the table at the top of this file says. The previous holder of the claim has
-    /// archived everything that was committed before `until`.
-    fn start_chunker(&self, attached: &Attached, until: Moment, is_new_timeline: bool) -> Chunker {
+    /// archived the entries up to `announced`, and with them everything that was committed before `until`.
+    fn start_chunker(
+        &self,
+        attached: &Attached,
+        (announced, until): (u64, Moment),
+        is_new_timeline: bool,
+    ) -> Chunker {
         let applied = self.backend.consistent_position();
         if is_new_timeline && let Some((initial, time)) = self.tap.initial_position() {
             return Chunker::new(attached.line, self.timeline_start(initial), time, until, applied);
         }
 
         let stored = attached.after.unwrap_or_else(|| self.timeline_start(applied));
-        // The entries that follow were applied after both times. Those may come from another member's clock, which can be ahead.
-        let unarchived_since = attached.time.max(until).min(self.host.wall_clock());
+        // The time of the last archived entry may be an upper bound, so the claim's is preferred if it applies.
+        let is_claim_current = stored.index >= announced && until > Moment::default();
+        let unarchived_since = if is_claim_current { until } else { attached.time };
+        // Either time may come from another member's clock, which can be ahead.
+        let unarchived_since = unarchived_since.min(self.host.wall_clock());
         Chunker::new(attached.line, stored, unarchived_since, until, applied)
     }
 
@@ -343,6 +359,12 @@ impl Shipping {
         let name = header.object_name();
         self.check_mount(state).await?;
         let store = &self.options.store;
+
+        // Estimated times follow a pause or a partition, during which another member may have taken over.
+        if header.provenance != Provenance::Recorded && state.claim.is_taken_over(store).await? {
+            return Ok(Shipped::TakenOver);
+        }
+
         let mut put = pin!(store.put_log(name, bytes));
         match state.hold_during(store, &**self.host.clock(), put.as_mut()).await {
             Some(stored) => stored?,
@@ -351,6 +373,7 @@ impl Shipping {
             None => put.await?,
         }
 
+        self.reporter.saw_write(Duration::ZERO);
         self.upload_succeeded(maintenance);
         maintenance.count_object();
         state.last_log = name.time;

@@ -26,6 +26,7 @@ const HEADING: [&str; 8] = [
     "REQUESTS PER HOUR",
 ];
 const NO_FULL_BACKUP: &str = "nothing can be restored yet: there is no full backup";
+const NOT_READ: &str = "this member has not read the archive yet";
 
 pub async fn status(session: &mut Session) -> Result<(), Failure> {
     let settings = session.settings()?;
@@ -68,20 +69,30 @@ impl Report {
     }
 
     fn problems(&self) -> Vec<&str> {
-        let is_empty = self.has_answered && self.status.last_full == 0;
-        self.status.errors.iter().map(String::as_str).chain(is_empty.then_some(NO_FULL_BACKUP)).collect()
+        let mut problems = Vec::from_iter(self.status.errors.iter().map(String::as_str));
+        if self.status.last_full > 0 {
+            return problems;
+        }
+
+        // A member knows its timeline once it has listed the full backups.
+        if self.status.line > 0 {
+            problems.push(NO_FULL_BACKUP);
+        } else if problems.is_empty() {
+            problems.push(NOT_READ);
+        }
+        problems
     }
 
     fn is_healthy(&self) -> bool {
         self.problems().is_empty()
     }
 
-    /// Returns the earliest and the latest time that can be restored, or `None` if there is no full backup. The range
-    /// always includes the last full backup, which can be restored without any later changes.
+    /// Returns the earliest and the latest time that can be restored, or `None` if there is no full backup. A full
+    /// backup does not extend the range, because a member that is cut off takes it without the latest writes.
     fn range(&self) -> Option<(u64, u64)> {
         let BackupStatusResponse { last_full, window_start, stored_until, .. } = self.status;
         let start = if window_start == 0 { last_full } else { window_start };
-        (last_full > 0).then_some((start, stored_until.max(last_full)))
+        (last_full > 0).then_some((start, stored_until.max(start)))
     }
 
     fn row(&self) -> Vec<String> {
@@ -201,9 +212,14 @@ mod tests {
             verdict(&[good(), report("b", 2000, 9000, &[])]),
             "Backup is healthy; can restore from 1970-01-01T00:00:01Z to 1970-01-01T00:00:09Z"
         );
+
+        let mut without_full_backup = report("b", 0, 9000, &[]);
+        without_full_backup.status.line = 1;
         for (other, expected) in [
             (report("b", 2000, 9000, &["denied"]), "Backup is unhealthy:\n  b: denied".to_owned()),
-            (report("b", 0, 9000, &[]), format!("Backup is unhealthy:\n  b: {NO_FULL_BACKUP}")),
+            (without_full_backup, format!("Backup is unhealthy:\n  b: {NO_FULL_BACKUP}")),
+            (report("b", 0, 0, &[]), format!("Backup is unhealthy:\n  b: {NOT_READ}")),
+            (report("b", 0, 0, &["unreachable"]), "Backup is unhealthy:\n  b: unreachable".to_owned()),
             (
                 Report::failed("b".to_owned(), "timeout"),
                 "Backup status is unknown:\n  b: cannot get the backup status: timeout".to_owned(),
@@ -212,6 +228,12 @@ mod tests {
             assert!(other.json().contains("\"healthy\":false"));
             assert_eq!(verdict(&[good(), other]), expected);
         }
+    }
+
+    #[test]
+    fn the_range_ends_where_the_archive_is_known_to_be_complete() {
+        let range = |stored_until| report("a", 8000, stored_until, &[]).range();
+        assert_eq!([9000, 5000, 0].map(range), [9000, 5000, 4000].map(|end| Some((4000, end))));
     }
 
     #[test]

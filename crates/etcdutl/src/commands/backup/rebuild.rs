@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::BucketId;
-use backup::Target;
 use backup::observer::{AppliedRevision, Observer, Replayed, UncertainPeriod};
 use backup::restore::{Event, Restored, restore_observed};
+use backup::{Moment, Target};
 use cli::progress::Progress;
 use env::Disk;
 use types::RecordKey;
@@ -24,6 +24,8 @@ use crate::files;
 /// What a restore produced.
 pub struct Outcome {
     pub restored: Restored,
+    /// See [`Replayed::earliest_time`].
+    pub(super) earliest_time: Option<Moment>,
     pub(super) keys: Keys,
     pub(super) gaps: Vec<Gap>,
     /// See [`Event::Unverified`].
@@ -79,6 +81,7 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
 
     Ok(Outcome {
         restored: replayed.restored,
+        earliest_time: replayed.earliest_time,
         keys: Keys::Counted(live_keys.map_or_else(|| count_keys(disk, db), Ok)?),
         gaps,
         is_unverified: replayed.is_unverified,
@@ -205,6 +208,7 @@ impl Outcome {
 
         Self {
             restored,
+            earliest_time: None,
             keys: Keys::Uncounted { advice },
             gaps: known_gaps(choice),
             is_unverified: false,
@@ -215,8 +219,6 @@ impl Outcome {
 
 #[cfg(test)]
 mod tests {
-    use backup::Moment;
-
     use super::Rejection::{DamagedBeforeTarget, EndsBeforeTarget, LostEnd, UncertainTimes};
     use super::Verdict::{Accepted, Rejected};
     use super::*;
@@ -242,7 +244,11 @@ mod tests {
                 let refuses_gaps = column >= 2;
                 let restored = Restored { line: 1, index: 9, revision: 7, time: Moment(3), is_short };
                 let check = |uncertain| {
-                    judge(&Replayed { restored, is_unverified: false, uncertain }, target, refuses_gaps)
+                    judge(
+                        &Replayed { restored, is_unverified: false, uncertain, earliest_time: None },
+                        target,
+                        refuses_gaps,
+                    )
                 };
                 assert_eq!(check(None), expected, "{target:?}, column {column}");
 

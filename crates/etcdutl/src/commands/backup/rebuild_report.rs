@@ -23,7 +23,11 @@ impl Outcome {
         let Restored { line: timeline, revision, time, .. } = self.restored;
         let verb = if is_dry_run { "Would restore" } else { "Restored" };
         let bound = if matches!(self.keys, Keys::Uncounted { .. }) { "at most " } else { "" };
-        let at = if self.is_imported { String::new() } else { format!(" at {time} (UTC)") };
+        let at = match self.earliest_time {
+            _ if self.is_imported => String::new(),
+            Some(earliest) => format!(" at a time between {earliest} and {time} (UTC)"),
+            None => format!(" at {time} (UTC)"),
+        };
 
         let keys = match self.keys {
             Keys::Counted(1) => "1 key".to_owned(),
@@ -45,6 +49,9 @@ impl Outcome {
             .text("time", self.restored.time.to_string())
             .flag("imported", self.is_imported);
 
+        if let Some(earliest) = self.earliest_time {
+            json = json.text("earliestTime", earliest.to_string());
+        }
         if let Keys::Counted(keys) = self.keys {
             json = json.raw("keys", keys);
         }
