@@ -1,6 +1,7 @@
 //! End-to-end tests of continuous backup: members run with `--backup-url`, lose all data, and are restored to a chosen
 //! point.
 
+mod claims;
 mod drill;
 mod faults;
 pub mod history;

@@ -54,7 +54,8 @@ impl Place {
         self.server.as_mut()
     }
 
-    fn variables(&self) -> &'static [(&'static str, &'static str)] {
+    /// Returns the environment variables with the credentials.
+    pub fn variables(&self) -> &'static [(&'static str, &'static str)] {
         self.server.as_ref().map_or(&[], |server| server.kind.variables())
     }
 
