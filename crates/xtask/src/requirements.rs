@@ -97,7 +97,7 @@ pub const ALL: &[Requirement] = &[
         suite: "backup to S3",
         provider: "tools/fetch-s3",
         remedy: "install micromamba, then run tools/fetch-s3",
-        tests: &["backup::drill::lost_clusters"],
+        tests: &["backup::drill::lost_clusters", "backup::claims::"],
     },
     Requirement {
         suite: "client libraries for Python, Node.js and Rust",
