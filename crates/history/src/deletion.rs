@@ -15,6 +15,7 @@ use proto::mvccpb::KeyValue;
 use crate::area::Area;
 use crate::churn::{self, TRANSIENT};
 use crate::helm::{self, Mark, Releases};
+use crate::incident::MAX_PAUSE_REVISIONS;
 use crate::marks::Edits;
 use crate::overwrites::is_routine;
 use crate::segment::{Edit, Entry, Object, Version};
@@ -36,6 +37,8 @@ pub struct Deletion {
     pub object: Option<Lifecycle>,
     /// Whether the key may have been written after the known value.
     pub is_in_gap: bool,
+    /// For a deletion that only a WAL shows, the modification revision that its request expected the key to have.
+    pub expected_revision: Option<i64>,
     /// For a deletion that only a WAL shows, the last revision of the unknown period in which it happened.
     pub(crate) unknown_until: Option<i64>,
     /// For a deletion that is still under way, the [sequence](Self::sequence) of the WAL entry with which it began.
@@ -106,7 +109,7 @@ impl Deletion {
 
     /// Places a WAL's deletion in an unknown period. `undated` is the journal's account of it, which may have its value.
     pub(crate) fn unverified(self, undated: Option<Self>, unknown_until: i64) -> Self {
-        let Self { began, has_expired, approximate_time, last_separator, .. } = self;
+        let Self { began, has_expired, approximate_time, last_separator, expected_revision, .. } = self;
         let exact_end = undated.as_ref().and_then(|undated| undated.ended).filter(|end| *end > unknown_until);
         let ended = exact_end.or(self.ended);
 
@@ -115,7 +118,7 @@ impl Deletion {
             _ => self,
         };
         let dated = Self { began, ended, has_expired, approximate_time, last_separator, ..known };
-        Self { unknown_until: Some(unknown_until), matches_query: true, ..dated }
+        Self { unknown_until: Some(unknown_until), expected_revision, matches_query: true, ..dated }
     }
 
     pub fn has_value(&self) -> bool {
@@ -294,17 +297,34 @@ impl Deletions {
     /// For each deletion, finds that of its last owner. The garbage collector spares an object while any owner exists.
     fn owners(&self) -> Vec<Option<usize>> {
         let by_uid = self.index_by(Deletion::uid);
+        let services = self.index_by(|deletion| self.service_name(deletion, "/services/specs/"));
         let find = |deletion: &Deletion| {
             if deletion.is_bulk {
                 return None;
             }
 
-            let owners = &deletion.object.as_ref()?.owners;
             let is_cause = |index: &usize| self.all[*index].is_in_effect_at(deletion);
+            // Endpoints name no owner, but Kubernetes deletes them right after their Service.
+            if let Some(name) = self.service_name(deletion, "/services/endpoints/") {
+                let is_recent = |index: &usize| {
+                    let service = &self.all[*index];
+                    service.ended.unwrap_or(service.began).abs_diff(deletion.began)
+                        <= MAX_PAUSE_REVISIONS as u64
+                };
+                return services.get(&name)?.iter().copied().filter(is_recent).rfind(is_cause);
+            }
+
+            let owners = &deletion.object.as_ref()?.owners;
             let deleted = owners.iter().map(|owner| by_uid.get(&*owner.uid)?.iter().copied().rfind(is_cause));
             deleted.collect::<Option<Vec<_>>>()?.into_iter().max()
         };
         self.all.iter().map(find).collect()
+    }
+
+    /// Returns the parts of an object's key before and after `folder`, which a Service shares with its Endpoints.
+    fn service_name<'a>(&self, deletion: &'a Deletion, folder: &str) -> Option<(&'a str, &'a str)> {
+        self.scope.roots.locate(&deletion.key)?;
+        std::str::from_utf8(&deletion.key).ok()?.split_once(folder)
     }
 
     fn index_by<'a, K: Ord>(&'a self, key: impl Fn(&'a Deletion) -> Option<K>) -> BTreeMap<K, Vec<usize>> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use crate::deletion::find_deletions;
 use crate::segment::{Entry, Reader};
 use crate::{
-    Cause, Deletions, Error, Incident, Journal, Keys, Query, Revisions, Row, Selection, States, When,
+    Action, Cause, Deletions, Error, Incident, Journal, Keys, Query, Revisions, Row, Selection, States, When,
 };
 
 /// What a search has covered.
@@ -159,6 +159,17 @@ impl Findings {
                     .to_owned(),
             ));
         }
+
+        // After an earlier overwrite, the last change may be the repair, or only the end of the accident.
+        let is_overwrite = |row: Row<'_>| row.changes.iter().any(|change| change.action == Action::Update);
+        if row.replaces_overwrite() || self.rows(query).rev().skip(1).any(is_overwrite) {
+            return Some(Suggestion::Withheld(
+                "No undo is suggested, because the last change may be a repair. Find the first and the last revision \
+                 of the mistake, and preview an undo of --revisions FIRST-LAST. That keeps all later changes."
+                    .to_owned(),
+            ));
+        }
+
         let is_verified = self.journal.doubt_about(row.revisions).is_none();
         Some(Suggestion::new(&query.selection, row.revisions, is_verified))
     }

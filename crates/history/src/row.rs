@@ -74,6 +74,11 @@ impl<'a> Row<'a> {
         self.edits.get(&change.key).and_then(|edit| edit.after.as_ref()).map(Version::read).transpose()
     }
 
+    /// Returns whether it changes a key that had been changed before, even if no source has that change.
+    pub(crate) fn replaces_overwrite(&self) -> bool {
+        self.edits.values().flat_map(|edit| &edit.before).any(|before| before.edits.last().is_some())
+    }
+
     /// Returns a text such as `deleted 400 keys (range /app/)`.
     pub fn summary(&self) -> String {
         let mut counts = BTreeMap::new();

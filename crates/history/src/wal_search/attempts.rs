@@ -86,6 +86,14 @@ impl Attempts {
         }
     }
 
+    /// Returns the revision that the entry `at` expected the key to have, if it expected the key to exist.
+    pub fn expected_revision(&self, key: &Bytes, at: i64) -> Option<i64> {
+        let attempts = self.by_key.get(key)?;
+        let later = &attempts[attempts.partition_point(|attempt| attempt.at < at)..];
+        let of_entry = later.iter().take_while(|attempt| attempt.at == at);
+        of_entry.filter_map(Attempt::expected_revision).find(|revision| *revision > 0)
+    }
+
     fn put(&mut self, at: i64, position: usize, put: &PutRequest, branches: &[Branch<'_>]) {
         if !self.scope.follows(&put.key) || self.revoked.contains(&put.lease) {
             return;

@@ -83,7 +83,10 @@ impl Findings {
             (key, inference::effective(all, &bounds, is_older, self.journal.has_key(key)))
         });
         let journal = Journal::of(replay.run(effective, Purpose::Restore).await?);
-        let from_wal = find_deletions(&journal, scope, &Query::of(query.selection.clone(), None))?;
+        let mut from_wal = find_deletions(&journal, scope, &Query::of(query.selection.clone(), None))?;
+        for deletion in &mut from_wal {
+            deletion.expected_revision = attempts.expected_revision(&deletion.key, deletion.began);
+        }
         self.merge(from_wal, &bounds, bounds.lowest_at(last_read + 1));
         self.find_incidents(query);
 

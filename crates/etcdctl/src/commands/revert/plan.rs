@@ -56,6 +56,14 @@ pub enum Skip {
     NoValue,
 }
 
+/// Whether a key was written again after the value that an undo brings back.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Outdated {
+    /// The request that deleted the key expected another revision of it.
+    Yes,
+    Maybe,
+}
+
 /// Whether Kubernetes controllers can interfere with a plan.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub enum Controllers {
@@ -89,7 +97,7 @@ pub struct Alternative {
     pub is_marked: bool,
     /// The revisions before which it had that value. `None` if only a WAL has them.
     pub revisions: Option<Revisions>,
-    /// Whether a forced reversal of those revisions harms no other object.
+    /// Whether a forced reversal of those revisions discards no later write, and harms no other object.
     pub is_reversible: bool,
 }
 
@@ -121,6 +129,8 @@ pub struct Plan {
     pub controllers: Controllers,
     /// The keys to be written whose deletions only a WAL shows.
     pub unverified: BTreeSet<Bytes>,
+    /// The keys to be written with a value from before a gap in the sources, unless it is known to be their last.
+    pub outdated: BTreeMap<Bytes, Outdated>,
     pub warnings: Notes,
     /// Why the undo may be incomplete even if no key is skipped.
     pub doubts: Notes,
@@ -161,7 +171,13 @@ impl Plan {
     pub fn add_json_fields(&self, object: Object) -> Object {
         let record = |key: &Bytes| Object::new().text("key", BASE64_STANDARD.encode(key));
         let change = |one: &Change| {
-            record(&one.key).text("action", one.action().1).flag("forced", one.is_forced).end()
+            let outdated = match self.outdated.get(&one.key) {
+                Some(Outdated::Yes) => "yes",
+                Some(Outdated::Maybe) => "maybe",
+                None => "",
+            };
+            let object = record(&one.key).text("action", one.action().1).flag("forced", one.is_forced);
+            object.text_if_any("outdated", outdated).end()
         };
         let skip = |(key, skip): &(Bytes, Skip)| record(key).text("reason", skip.describe().0).end();
         object

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use history::{Scope, escaped, is_lock};
 
-use super::plan::{Change, Notes, Plan, Skip};
+use super::plan::{Change, Notes, Outdated, Plan, Skip};
 use super::write::Consent;
 use crate::advice;
 use crate::print::say;
@@ -87,12 +87,16 @@ impl Plan {
     }
 
     fn rows(&self) -> Vec<Row<'_>> {
-        let note = |change: &Change| match self.account {
-            _ if change.is_forced => "discards a later change",
-            Some(_) if change.mod_revision != 0 => "cancels its deletion",
-            _ if self.unverified.contains(&change.key) => "unverified",
-            _ => "",
-        };
+        let note =
+            |change: &Change| match (self.unverified.contains(&change.key), self.outdated.get(&change.key)) {
+                _ if change.is_forced => "discards a later change",
+                _ if self.account.is_some() && change.mod_revision != 0 => "cancels its deletion",
+                (_, Some(Outdated::Yes)) => "unverified, OUTDATED",
+                (true, Some(Outdated::Maybe)) => "unverified, may be outdated",
+                (false, Some(Outdated::Maybe)) => "may be outdated",
+                (true, None) => "unverified",
+                (false, None) => "",
+            };
         let row = |sign, key, note| Row { sign, key, note, revision: None };
         let written = self.changes.iter().map(|change| row(change.action().0, &change.key, note(change)));
         let different = self.account.iter().flat_map(|account| &account.different);

@@ -86,7 +86,7 @@ impl Printer {
         for change in &row.changes {
             if self.shows_diff {
                 self.diff(row, change)?;
-            } else if self.lists_keys {
+            } else if self.lists_keys && row.changes.len() > 1 {
                 self.line(&format!("  {} {}", change.action.verb(), escaped(&change.key)));
             }
         }

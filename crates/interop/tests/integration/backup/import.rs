@@ -115,7 +115,7 @@ fn a_wal_of_another_history_leaves_a_gap() -> anyhow::Result<()> {
     // This key may have been written after the deletion.
     let undo = format!("backup undo --archive={} --prefix=b --revisions=4-6 --yes", place.url);
     assert_has(&expect(&member, 2, &undo)?, "Nothing was restored: skipped 1");
-    assert_has(&expect(&member, 0, &format!("{undo} --force"))?, "Restored 1 key");
+    assert_has(&expect(&member, 0, &format!("{undo} --force"))?, "Deleted 1 key");
 
     restore_upstream(&mut member, &seed)?;
     assert_has(

@@ -42,7 +42,7 @@ fn every_source_gives_the_same_undo_and_later_writes_stay() -> anyhow::Result<()
 
     assert_has(
         &undo(2, "--yes")?,
-        "Restored 3 keys, skipped 2. To reverse this, preview an undo of --revisions 12.",
+        "Restored 2 keys, deleted 1, skipped 2. To reverse this, preview an undo of --revisions 12.",
     );
     assert_has(&undo(2, "--yes --without-leases")?, "Restored 1 key, skipped 1.");
     assert_eq!(expect(&member, 0, "get a c --print-value-only")?, "good\nlater\ngood\ngood\nother\n");
@@ -132,7 +132,7 @@ fn an_undo_leaves_no_object_without_its_namespace_or_definition() -> anyhow::Res
         expect(&member, code, &format!("backup undo --kube-namespace=shop --yes --revisions={revisions}"))
     };
     assert_has(&undo(1, "2")?, "leave other objects in it");
-    assert_has(&undo(0, "2-3")?, "Restored 2 keys");
+    assert_has(&undo(0, "2-3")?, "Deleted 2 keys");
 
     let definitions = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
     for key in [&format!("{definitions}things.example.com"), "/registry/example.com/things/later"] {

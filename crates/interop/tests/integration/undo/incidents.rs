@@ -98,7 +98,7 @@ fn what_churn_deletes_is_churn() -> anyhow::Result<()> {
 }
 
 #[test]
-fn printed_commands_reverse_overwrites_and_replace_a_key_that_was_created_again() -> anyhow::Result<()> {
+fn printed_commands_reverse_overwrites_and_keep_a_key_that_was_created_again() -> anyhow::Result<()> {
     let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/1 old; put a/2 old; put a/3 old; put a/4 old; put a/5 old")?;
     run_all(
@@ -112,7 +112,44 @@ fn printed_commands_reverse_overwrites_and_replace_a_key_that_was_created_again(
     for command in commands(&expect(&member, 2, &commands(&found)[0])?) {
         expect(&member, 0, &command)?;
     }
-    assert_eq!(expect(&member, 0, "get a/ --prefix --print-value-only")?, "old\nlater\nold\nold\nold\nnew\n");
+    assert_eq!(
+        expect(&member, 0, "get a/ --prefix --print-value-only")?,
+        "old\nlater\nold\nagain\nold\nnew\n"
+    );
+    Ok(())
+}
+
+#[test]
+fn history_suggests_no_undo_of_a_change_that_may_be_a_repair() -> anyhow::Result<()> {
+    for (changes, is_suggested) in [
+        ("put a/1 bad", true),
+        ("put a/1 bad; put a/2 bad; put a/1 repaired", false),
+        ("put a/1 bad; put a/3 by-another-client", false),
+        ("put a/1 bad; put b 1; compaction 5 --physical; put a/1 repaired", false),
+    ] {
+        let member = Member::start(&oracle(), &[])?;
+        run_all(&member, &format!("put a/1 good; put a/2 good; {changes}"))?;
+
+        let listed = search(&member, 0, "history --prefix=a/ --keys")?;
+        assert_eq!(commands(&listed).len(), usize::from(is_suggested), "{listed}");
+        assert_eq!(listed.contains("may be a repair"), !is_suggested, "{listed}");
+        ensure!(!listed.contains("\n  changed a/1"), "a key is listed twice: {listed}");
+    }
+    Ok(())
+}
+
+#[test]
+fn endpoints_belong_to_the_incident_of_their_service() -> anyhow::Result<()> {
+    for origin in [DEFINITION, "clusterroles/a", "namespaces/kube-system"] {
+        let mut objects = Objects::start("/registry/")?;
+        let [service, endpoints] = ["services/specs/shop/web", "services/endpoints/shop/web"];
+        objects.create(&[DEFINITION, "clusterroles/a", endpoints], None)?;
+        objects.create(&[service], Some(origin))?;
+        objects.delete(&[origin, service, endpoints])?;
+
+        let found = objects.search("--all-keys")?;
+        ensure!(found.contains(": 3 keys deleted") && !found.contains("Incident 2"), "{found}");
+    }
     Ok(())
 }
 
@@ -124,7 +161,6 @@ fn a_status_update_is_no_overwrite_and_does_not_hide_one() -> anyhow::Result<()>
         write_key(&objects.member, format!("/registry/deployments/shop/{name}"), object.to_string())
     };
     objects.create(&["secrets/shop/a"], None)?;
-    let secret = objects.stored("secrets/shop/a")?;
     for (name, generation, status) in
         [("web", 1, "good"), ("db", 1, "new"), ("db", 1, "good"), ("web", 2, "new")]
     {
@@ -132,6 +168,7 @@ fn a_status_update_is_no_overwrite_and_does_not_hide_one() -> anyhow::Result<()>
     }
     objects.delete(&["secrets/shop/a"])?;
     objects.create(&["secrets/shop/a"], None)?;
+    let secret = objects.stored("secrets/shop/a")?;
     apply(&objects, "web", 2, "failing")?;
 
     let undone = objects.undo(2, &commands(&objects.search("--all-keys")?)[0])?;
@@ -140,7 +177,10 @@ fn a_status_update_is_no_overwrite_and_does_not_hide_one() -> anyhow::Result<()>
         objects.undo(0, &command)?;
     }
     assert_has(&objects.stored("deployments/shop/web")?, "good");
-    assert_eq!(objects.stored("secrets/shop/a")?, secret);
+    assert_eq!(objects.stored("secrets/shop/a")?, secret, "no printed command replaces a key that is back");
+
+    objects.undo(0, "undo --exact-key=/registry/secrets/shop/a --revisions=9 --force --yes")?;
+    assert_has(&objects.stored("secrets/shop/a")?, r#""uid":"3""#);
     Ok(())
 }
 

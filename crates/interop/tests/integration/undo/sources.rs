@@ -193,7 +193,7 @@ fn snapshots_and_a_wal_are_joined() -> anyhow::Result<()> {
 
     let exact = "+ a/1\n+ a/2\n";
     for (sources, search_code, undo_code, preview) in [
-        (nightly.clone(), 2, 2, "+ a/0\n+ a/1\n"),
+        (nightly.clone(), 2, 2, "+ a/0   may be outdated\n+ a/1   may be outdated\n"),
         (noon.clone(), 0, 0, exact),
         (format!("{noon} {nightly}"), 2, 0, exact),
         (format!("{nightly} {wal}"), 0, 0, exact),

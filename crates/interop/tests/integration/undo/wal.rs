@@ -528,6 +528,45 @@ fn a_snapshot_and_a_wal_that_does_not_reach_it_give_one_plan() -> anyhow::Result
 }
 
 #[test]
+fn each_value_from_a_snapshot_is_marked_unless_its_deletion_confirms_it() -> anyhow::Result<()> {
+    let mut member = Member::start(&oracle(), &[])?;
+    run_all(&member, "put a/current old; put a/rotated old; put a/unknown old; put a/twice old")?;
+    let nightly = save(&member, "nightly.db")?;
+    run_all(&member, "put a/rotated new; put a/twice new; put a/twice newer")?;
+    let seed = save(&member, "seed.db")?;
+    restore_upstream(&mut member, &seed)?;
+    // A restore resets the Raft index, whereas a purge does not.
+    run_all(&member, &["put c 1"; 10].join("; "))?;
+
+    for (key, revision) in [("a/current", 2), ("a/rotated", 6), ("a/twice", 8)] {
+        let txn = format!("mod(\"{key}\") = \"{revision}\"\n\ndel {key}\n\n\n");
+        ctl(&member).run_with(&["txn"], &[], txn.as_bytes())?.success()?;
+    }
+    run_all(&member, "del a/unknown")?;
+    compact(&member)?;
+
+    let wal = member.data_dir().join("member/wal");
+    let undo = format!(
+        "undo --prefix=a/ --snapshot={nightly} --source-wal-dir={} --accept-wal-values",
+        wal.display()
+    );
+    let records = search(&member, 2, &format!("{undo} --dry-run -w json"))?;
+    assert_eq!(["yes", "maybe"].map(|is| records.matches(&format!(r#""outdated":"{is}""#)).count()), [2, 1]);
+
+    let undone = search(&member, 2, &format!("{undo} --yes"))?;
+    for line in [
+        "+ a/current   unverified\n",
+        "+ a/rotated   unverified, OUTDATED\n",
+        "+ a/twice   unverified, OUTDATED\n",
+        "+ a/unknown   unverified, may be outdated\n",
+        "a/rotated returns with its OUTDATED value of revision 3. It was changed in revision 6,",
+    ] {
+        assert_has(&undone, line);
+    }
+    Ok(())
+}
+
+#[test]
 fn a_failed_write_cannot_make_a_search_report_that_nothing_was_deleted() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     let txn = |text: &str| ctl(&member).run_with(&["txn"], &[], text.as_bytes())?.success();

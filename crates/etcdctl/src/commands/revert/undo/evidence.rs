@@ -5,6 +5,16 @@
 //! - An earlier file is never deleted. It is only replaced by one with all its history, under the same name, so that
 //!   printed commands keep working.
 //! - No search deletes a snapshot on which another one relies, or replaces one unseen: see [`super::shared_file`].
+//!
+//! | An earlier snapshot | The search |
+//! |---|---|
+//! | Has every revision of the new one | Uses it, and keeps no new file |
+//! | Has no revision that the new one lacks | Replaces it, or keeps both while another search reads it |
+//! | Has revisions that are compacted now | Uses and keeps both. Any revisions between them are a gap |
+//! | Has other members, contradicts a record, or has a Raft position that cannot precede the new one | Ignores it |
+//! | Shares no record with the cluster, and no value that was created again | Prints its `--snapshot` flag |
+//! | Is damaged, or another user can write it | Does the same if the history is compacted |
+//! | Belongs to another user, or is a symbolic link | Ignores it |
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, TryLockError};

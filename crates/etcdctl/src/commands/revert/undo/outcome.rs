@@ -14,12 +14,12 @@ use kubeobject::{Location, Owner, without_deletion_marks};
 use prefix_quota::is_rule_key;
 
 use super::{Undo, object_checks};
-use crate::commands::revert::plan::{Account, Alternative, Change, Plan, Skip};
+use crate::commands::revert::plan::{Account, Alternative, Change, Outdated, Plan, Skip};
 
 const UNVERIFIED: &str = "A WAL records requests without their results, so an unverified value may come from a write \
     that failed or was denied.";
-const OUTDATED: &str = "Some values are from an older snapshot, and may be outdated. After a range deletion, its keys \
-    return even if they were rightly deleted earlier.";
+const FROM_SNAPSHOT: &str = "Some values are from an older snapshot. The list marks those that may be outdated. After a \
+    range deletion, the snapshot's keys return even if they were rightly deleted earlier.";
 
 /// The deleted keys, divided by a range of revisions.
 pub struct Choice<'a> {
@@ -180,9 +180,7 @@ impl<'a> Choice<'a> {
                         plan.unverified.insert(key.clone());
                     }
                     if chosen.deletion.is_in_gap {
-                        let text =
-                            if chosen.deletion.is_unverified() { OUTDATED } else { super::GAP_WARNING };
-                        plan.doubts.add("gap", text);
+                        note_value_from_before_gap(chosen, &mut plan);
                     }
                     object_checks::check_written(self, chosen, &value, now, &afterwards, &mut plan);
 
@@ -211,10 +209,8 @@ impl<'a> Choice<'a> {
         let revisions =
             (!chosen.deletion.is_unverified()).then(|| Revisions { first, last: ended.unwrap_or(*began) });
 
-        // Most other objects can own something, which Kubernetes deletes when their UID changes.
-        let is_only_data =
-            chosen.deletion.object.is_none() || self.scope.is_any_of(key, &["secrets", "configmaps"]);
-        let is_safe = (mark.is_some() || is_only_data) && self.why_orphaned(chosen, afterwards).is_none();
+        // A key that was created again may have been repaired, so no command is suggested that replaces it.
+        let is_safe = mark.is_some() && self.why_orphaned(chosen, afterwards).is_none();
         let is_reversible = is_safe && ended.is_some();
         Alternative { key: key.clone(), is_marked: mark.is_some(), revisions, is_reversible }
     }
@@ -322,6 +318,24 @@ impl<'a> Choice<'a> {
 
 fn is_same(other: &Deletion, one: &Deletion) -> bool {
     one.object.as_ref().is_none_or(|object| !object.is_encrypted) && other.uid() == one.uid()
+}
+
+fn note_value_from_before_gap(Chosen { deletion, value, .. }: &Chosen<'_>, plan: &mut Plan) {
+    plan.doubts.add("gap", if deletion.is_unverified() { FROM_SNAPSHOT } else { super::GAP_WARNING });
+
+    let outdated = match deletion.expected_revision {
+        Some(expected) if expected == value.mod_revision => return,
+        Some(expected) if expected > value.mod_revision => {
+            plan.doubts.add("outdated", format!(
+                "{} returns with its OUTDATED value of revision {}. It was changed in revision {expected}, which no source has.",
+                escaped(&value.key),
+                value.mod_revision
+            ));
+            Outdated::Yes
+        }
+        Some(_) | None => Outdated::Maybe,
+    };
+    plan.outdated.insert(value.key.clone(), outdated);
 }
 
 fn note_other_deletions(chosen @ Chosen { deletion, .. }: &Chosen<'_>, undo: &Undo, plan: &mut Plan) {

@@ -6,7 +6,7 @@ use gotext::json_writer::{Object, array};
 use history::{Scope, count_keys};
 use serde_json::json;
 
-use crate::commands::revert::plan::{Account, Plan};
+use crate::commands::revert::plan::{Account, Change, Plan};
 use crate::commands::revert::write::Written;
 
 pub fn intention(plan: &Plan) -> String {
@@ -42,12 +42,7 @@ pub fn text(plan: &Plan, scope: &Scope, written: Option<&Written>) -> String {
                 count_keys(plan.changes.len())
             );
         }
-        Some(written) => match (written.keys, plan.skipped.len()) {
-            (0, 0) => "Nothing was restored.".to_owned(),
-            (0, skipped) => format!("Nothing was restored: skipped {}.", count_keys(skipped)),
-            (keys, 0) => format!("Restored {}.", count_keys(keys)),
-            (keys, skipped) => format!("Restored {}, skipped {skipped}.", count_keys(keys)),
-        },
+        Some(written) => result(plan, written),
     };
 
     let revisions = written.and_then(|written| written.revisions);
@@ -68,6 +63,25 @@ pub fn text(plan: &Plan, scope: &Scope, written: Option<&Written>) -> String {
         text += "\nThe restored values are unverified: check them.";
     }
     text
+}
+
+/// Counts the keys of a plan that was written completely.
+fn result(plan: &Plan, written: &Written) -> String {
+    let is_deleted = |change: &&Change| change.then.is_none() && !written.superseded.contains(&change.key);
+    let deleted = plan.changes.iter().filter(is_deleted).count();
+    let skipped = plan.skipped.len();
+
+    let mut text = match (written.keys - deleted, deleted) {
+        (0, 0) if skipped == 0 => return "Nothing was restored.".to_owned(),
+        (0, 0) => return format!("Nothing was restored: skipped {}.", count_keys(skipped)),
+        (0, _) => format!("Deleted {}", count_keys(deleted)),
+        (restored, 0) => format!("Restored {}", count_keys(restored)),
+        (restored, _) => format!("Restored {}, deleted {deleted}", count_keys(restored)),
+    };
+    if skipped > 0 {
+        text += &format!(", skipped {skipped}");
+    }
+    text + "."
 }
 
 /// `start` has the fields that say what was chosen.
