@@ -11,6 +11,8 @@ use std::path::Path;
 use bolt::format::{FLAG_BRANCH, PageHeader};
 use bytes::Bytes;
 use env::Random;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{self as pb, AlarmType};
 use salvage::{Auth, Code, Error, Severity, Source, Span};
 use support::{Files, PAGE, Salvaged, Workload};
 
@@ -465,6 +467,49 @@ fn a_failing_page_checksum_casts_doubt_on_authentication() {
     let mut changed = sound.clone();
     sound.find(name).into_iter().for_each(|offset| changed.db()[offset + name.len() + 7] ^= 64);
     assert!(doubts(&changed.salvage()).contains(&Code::AuthLost));
+}
+
+fn alarm(action: AlarmAction, kind: AlarmType, member_id: u64) -> pb::InternalRaftRequest {
+    let request = pb::AlarmRequest { action: action as i32, member_id, alarm: kind as i32 };
+    pb::InternalRaftRequest { alarm: Some(request.into()), ..Default::default() }
+}
+
+/// Returns a workload whose next entries are not in the first segment, and which has no key yet.
+fn past_the_first_segment() -> Workload {
+    let mut workload = Workload::new(25);
+    for _ in 0..support::ENTRIES_PER_SEGMENT {
+        workload.grant();
+    }
+    workload
+}
+
+#[test]
+fn disarming_an_alarm_that_is_not_active_costs_no_earlier_put() {
+    for (kind, member) in [(AlarmType::Nospace, 1), (AlarmType::Corrupt, 1), (AlarmType::Nospace, 0)] {
+        let mut workload = past_the_first_segment();
+        workload.put("before", 10, 0);
+        workload.push(alarm(AlarmAction::Deactivate, kind, member));
+        workload.put("after", 10, 0);
+
+        let salvaged = Files { db: None, ..purged(&workload.files(0)) }.salvage();
+        assert_all_keys(&workload, &salvaged, &format!("{kind:?} of member {member}"));
+    }
+}
+
+#[test]
+fn an_alarm_rejects_puts_only_until_it_is_disarmed() {
+    for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let mut workload = past_the_first_segment();
+        workload.put("before", 10, 0);
+        workload.push(alarm(AlarmAction::Activate, kind, 1));
+        let put = pb::PutRequest { key: "rejected".into(), ..Default::default() };
+        workload.push(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
+        workload.push(alarm(AlarmAction::Deactivate, kind, 1));
+        workload.put("after", 10, 0);
+
+        let salvaged = Files { db: None, ..purged(&workload.files(0)) }.salvage();
+        assert_all_keys(&workload, &salvaged, &format!("{kind:?}"));
+    }
 }
 
 #[test]
