@@ -265,6 +265,16 @@ fn check_database(
         }
         return None;
     }
+
+    // A member would create these buckets again, and start without its keys or apply its WAL a second time.
+    for bucket in [BucketId::Key, BucketId::Meta] {
+        if matches!(tx.bucket(bucket.name()), Ok(None)) {
+            let name = String::from_utf8_lossy(bucket.name());
+            report.add(PART, Severity::Fault, format!("{}: the bucket {name:?} is missing", path.display()));
+            return None;
+        }
+    }
+
     let pages = tx.size_bytes() / u64::from(tx.meta().page_size);
     let described =
         format!("{}: {} in {pages} pages, structure sound", path.display(), size(tx.size_bytes()));

@@ -59,6 +59,25 @@ fn a_killed_member_is_sound() {
 }
 
 #[test]
+fn a_damaged_name_of_an_essential_bucket_is_a_fault() {
+    let path = "d/member/snap/db";
+    for (name, damaged) in [("meta", "metc"), ("meta", "meua"), ("key", "kex")] {
+        let disk = killed();
+        let file = disk.open(Path::new(path), OpenMode::ReadWrite).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_at(&mut bytes, 0).unwrap();
+        for (offset, _) in
+            bytes.windows(name.len()).enumerate().filter(|(_, found)| *found == name.as_bytes())
+        {
+            file.write_at(damaged.as_bytes(), offset as u64).unwrap();
+        }
+        drop(file);
+
+        check_fault(&disk, &format!("the bucket {name:?} is missing"));
+    }
+}
+
+#[test]
 fn a_database_that_a_leader_has_sent_may_be_ahead_of_the_wal() {
     let disk = killed();
     let wal_dir = Path::new("d/member/wal");
