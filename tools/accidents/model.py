@@ -160,7 +160,8 @@ class Model:
             if not was_declined and self.has_failed(output):
                 yield f"command failed: {output.command}"
 
-        claimed = sum(int(count) for count in re.findall(r"^Restored (\d+) key", self.text, re.MULTILINE))
+        results = re.findall(r"^(?:Restored|Deleted) (\d+) keys?(?:, deleted (\d+))?", self.text, re.MULTILINE)
+        claimed = sum(int(first) + int(deleted or 0) for first, deleted in results)
         written = len(self.written) + len(self.restored_for_server())
         if not self.is_count_right(claimed, written):
             yield f"wrong count: {claimed} keys reported, {written} written"
