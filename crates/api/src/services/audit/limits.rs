@@ -3,6 +3,7 @@
 //! | Class | Counted per | Burst | Then |
 //! |---|---|---|---|
 //! | Action | IP address and method | 1,000 | One per second |
+//! | Failure | IP address and method | 1,000 | One per second |
 //! | Refusal | IP address | 1 | One per minute |
 //!
 //! So an application that deletes ranges all the time hides neither another machine's deletions nor its own snapshot. Each
@@ -23,12 +24,15 @@ const MAX_SOURCES: usize = 64;
 const REPORT_DELAY: Duration = Duration::from_secs(60);
 
 static ACTIONS: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
+static FAILURES: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
 static REFUSALS: Mutex<Limiter> = Mutex::new(Limiter::new(1, Duration::from_secs(60)));
 
 #[derive(Clone, Copy)]
 pub(super) enum Class {
     Unlimited,
     Action,
+    /// The action has certainly had no effect. Such calls must not use up the limit of those that had one.
+    Failure,
     Refusal,
 }
 
@@ -38,6 +42,7 @@ pub(super) fn admit(class: Class, address: Option<SocketAddr>, method: &str) -> 
     let (limiter, method, message) = match class {
         Class::Unlimited => return true,
         Class::Action => (&ACTIONS, Some(method.to_owned()), "dropped records of client actions"),
+        Class::Failure => (&FAILURES, Some(method.to_owned()), "dropped records of failed client actions"),
         Class::Refusal => (&REFUSALS, None, "dropped records of refused client actions"),
     };
 

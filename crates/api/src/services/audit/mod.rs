@@ -6,7 +6,7 @@
 //! - A record is built from named fields of the request ([`targets`]), so it never holds a value, a password or a token.
 //! - The caller is identified before the action, which may delete the caller or disable authentication.
 //! - An [`Action`] that is dropped still writes its record, because a proposal outlives a call that has timed out.
-//! - Only the successful actions of an authenticated root bypass the [`limits`].
+//! - Only those actions of an authenticated root that have or may have succeeded bypass the [`limits`].
 //!
 //! Administrative methods are wrapped by [`record`] in `dispatch.rs`. Writes of keys are inspected just before they are
 //! proposed ([`Action::of_write`]), so the Lock and Election services cannot change a quota rule unrecorded either.
@@ -24,7 +24,7 @@ pub(super) use self::targets::Recorded;
 use self::targets::{Target, Writes};
 use super::access;
 use crate::error::Error;
-use crate::grpc::CallContext;
+use crate::grpc::{CallContext, Code};
 use crate::member::Member;
 
 /// The limit for each text that a client has chosen.
@@ -200,16 +200,16 @@ impl Caller {
         let is_denied = matches!(error, Error::PermissionDenied | Error::AuthOldRevision);
 
         match (self.standing, subject) {
-            (Standing::Unchecked | Standing::Root, _) => Class::Action,
-            // A deletion that has timed out may have taken effect.
-            (Standing::Restricted, Subject::Keys(_)) if !is_denied => Class::Action,
-            (Standing::Restricted | Standing::Unknown, _) => Class::Refusal,
+            (Standing::Unknown, _) | (Standing::Restricted, Subject::Administration(_)) => Class::Refusal,
+            (Standing::Restricted, Subject::Keys(_)) if is_denied => Class::Refusal,
+            _ if may_have_taken_effect(error) => self.class_of_success(),
+            _ => Class::Failure,
         }
     }
 
     fn write(&self, class: Class, target: &Target, result: &str) {
         let (level, message) = match class {
-            Class::Unlimited | Class::Action => (Level::Info, "client action"),
+            Class::Unlimited | Class::Action | Class::Failure => (Level::Info, "client action"),
             Class::Refusal => (Level::Warn, "client action refused"),
         };
         let peer = &self.context.peer;
@@ -233,6 +233,13 @@ impl Caller {
         ];
         log::unsampled(level, message, &fields);
     }
+}
+
+/// Returns whether a call that has ended with this error may have left a proposal behind.
+fn may_have_taken_effect(error: &Error) -> bool {
+    let is_interrupted =
+        matches!(error.status().code, Code::Canceled | Code::DeadlineExceeded | Code::Unavailable);
+    is_interrupted && !matches!(error, Error::NoLeader | Error::Unhealthy)
 }
 
 fn text(text: &str) -> Value<'static> {

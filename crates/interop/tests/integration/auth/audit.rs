@@ -315,6 +315,58 @@ fn only_root_is_not_limited_and_dropped_records_are_counted() -> anyhow::Result<
     })
 }
 
+/// Nine transactions that failed used up the limit, and the deletion that followed left no record.
+#[test]
+fn failed_calls_do_not_hide_a_deletion() -> anyhow::Result<()> {
+    let member = start(&[])?;
+    let deletion = json!({"request_delete_range": range("/app/", "/app0")});
+    let without_lease = json!({"request_put": {"key": base64("key"), "lease": 7}});
+    let failing = json!({"success": [without_lease], "failure": vec![&deletion; 127]});
+    for _ in 0..20 {
+        ensure!(send(&member, "", "kv/txn", failing.clone())?.0 != 200);
+    }
+
+    call(&member, "", "kv/put", put("/app/key"))?;
+    call(&member, "", "kv/txn", json!({"success": [deletion]}))?;
+
+    let is_recorded = || said(&member, ACTION).iter().any(|record| record["target"]["deleted"] == 1);
+    eventually("the deletion is recorded", || Ok(is_recorded()))
+}
+
+/// After many failed calls, root granted a role with a deadline so short that the call never reported its success.
+#[test]
+fn failed_calls_do_not_hide_an_action_of_root_that_times_out() -> anyhow::Result<()> {
+    const GRANTS: usize = 20;
+
+    let member = start(&[])?;
+    enable_auth(&member)?;
+    let token = log_in(&member, "root")?;
+    let grant = |user: &str| json!({"user": user, "role": "root"});
+    for _ in 0..1100 {
+        ensure!(send(&member, &token, "auth/user/grant", grant("nobody"))?.0 != 200);
+    }
+
+    for number in 0..GRANTS {
+        let user = format!("user{number}");
+        call(&member, &token, "auth/user/add", json!({"name": user, "password": "the-password"}))?;
+        let timeout = format!("{}u", 100 * (number + 1));
+        let headers = [("Authorization", token.as_str()), ("Grpc-Timeout", &timeout)];
+        interop::http::request(
+            &member.authority(),
+            "POST",
+            "/v3/auth/user/grant",
+            &headers,
+            &grant(&user).to_string(),
+        )?;
+
+        if call(&member, &token, "auth/user/get", json!({"name": user}))?["roles"] == json!(["root"]) {
+            let is_grant = |record: &Value| record["target"] == grant(&user);
+            eventually("the grant is recorded", || Ok(said(&member, ACTION).iter().any(is_grant)))?;
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn a_refused_user_is_named() -> anyhow::Result<()> {
     for (path, body) in [("maintenance/snapshot", json!({})), ("kv/deleterange", range("/a", "/z"))] {
