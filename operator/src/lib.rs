@@ -17,6 +17,7 @@
 pub mod api;
 pub mod command;
 pub mod kubectl;
+mod member_texts;
 pub mod objects;
 pub mod plan;
 mod program;

@@ -9,6 +9,7 @@ use super::report::Problem;
 use super::world::{Grow, Member, PodFailure, PodFailureKind, Volume, World};
 use super::{FAULT_LIMIT, adoption, bootstrap, fencing, repair, safety};
 use crate::api::{Start, names};
+use crate::member_texts;
 
 /// Substrings of the Kubernetes scheduler's message which mean that a node cannot run the pod because the pod's volume
 /// is not available on that node.
@@ -233,7 +234,7 @@ fn reported(world: &World, member: &Member) -> Option<Problem> {
         _ if health.restart_obstacle.is_empty() => None,
         _ => {
             let text = format!("{name} might not start again, because {}", health.restart_obstacle);
-            match text.contains("disk is nearly full") {
+            match text.contains(member_texts::DISK_NEARLY_FULL) {
                 true => problem("DiskFull", &text, "raise storage.size"),
                 false => {
                     problem("DataDamaged", &text, &format!("do not restart it, and run {}", doctor(world)))

@@ -17,6 +17,7 @@ use super::context::Operator;
 use super::observe::{Seen, has_backups};
 use super::{Failed, credentials, log, ownership, pod_status, status};
 use crate::api::{BackupKind, EtcdBackup, EtcdCluster};
+use crate::member_texts::{OTHER_CLUSTER, UNACCEPTED_TIMELINE, UPLOAD_UNCERTAIN, mark_exists};
 use crate::objects::credentials::ArchiveSecret;
 use crate::objects::job::{self, Archive};
 use crate::plan::PodState;
@@ -32,14 +33,6 @@ const MARK_TIMEOUT: Duration = Duration::from_secs(25);
 const LATE_AFTER: Duration = Duration::from_secs(60);
 /// How long the pod of a failed verification is kept, so that users can read its log.
 const FAILED_POD_RETENTION: Duration = Duration::from_secs(3600);
-/// Part of the members' error for an archive that belongs to another cluster.
-const OTHER_CLUSTER: &str = "holds backups of cluster";
-/// Part of the members' error for a timeline that does not continue the archived data, as after `kubectl etcd promote`.
-const UNACCEPTED_TIMELINE: &str = "etcdutl backup accept";
-/// Part of the members' error for a restore point whose name is taken.
-const MARK_EXISTS: &str = " already";
-/// Part of the members' error for an upload that timed out, and may have succeeded.
-const UPLOAD_UNCERTAIN: &str = "nobody knows";
 
 /// The progress of an EtcdBackup. It is stored as the reason of the condition `Complete`.
 enum State {
@@ -210,10 +203,12 @@ async fn create_full_backup(client: &Client) -> State {
 
 async fn create_mark(client: &Client, name: &str, was_tried: bool) -> State {
     let request = retcdpb::BackupMarkRequest { name: name.to_owned() };
+    let is_taken = |error: &Error| mark_exists(name).iter().any(|text| error.to_string().contains(text));
+
     let revision = match client.with_timeout(MARK_TIMEOUT).call(request).await {
         Ok(made) => made.revision,
         // The response to an earlier request was lost. Members do not tell when a restore point was created.
-        Err(error) if was_tried && error.to_string().contains(MARK_EXISTS) => {
+        Err(error) if was_tried && is_taken(&error) => {
             let message = format!(
                 "The restore point exists, but the response to an earlier request was lost. If the name {name} was \
                  used before, it is the older restore point. To return to it, create an EtcdRestore with `toMark: {name}`"
@@ -221,7 +216,7 @@ async fn create_mark(client: &Client, name: &str, was_tried: bool) -> State {
             return State::Done { revision: None, object: None, message };
         }
         // This must be final. After a retry that timed out, the old restore point would count as this one.
-        Err(error) if error.to_string().contains(MARK_EXISTS) => {
+        Err(error) if is_taken(&error) => {
             return State::Failed(format!(
                 "The archive already has a restore point named {name}, which may be older than this request. Next: \
                  create an EtcdBackup with another name"
@@ -399,14 +394,20 @@ mod tests {
 
     #[tokio::test]
     async fn an_existing_mark_counts_as_done_only_on_a_retry() {
-        let late = FakeMember::new(|_, _| Err((LATE, "context deadline exceeded"))).await;
-        let there = FakeMember::new(|_, _| Err((REFUSED, "there is a mark here already"))).await;
-        let client =
-            async |member: &FakeMember| Client::connect(Options::new([&member.url])).await.expect("a client");
-        let reason = |state: State| state.finding().reason;
-        assert_eq!(reason(create_mark(&client(&late).await, "here", false).await), "Running");
-        assert_eq!(reason(create_mark(&client(&there).await, "here", false).await), "Failed");
-        assert_eq!(reason(create_mark(&client(&there).await, "here", true).await), "Done");
+        for (code, error, was_tried, expected) in [
+            (LATE, "context deadline exceeded", false, "Running"),
+            (REFUSED, "a mark named here already exists", false, "Failed"),
+            (REFUSED, "a mark named here already exists", true, "Done"),
+            (REFUSED, "there is a mark here already", true, "Done"),
+            (REFUSED, "s3://b/p/owner: it already exists", true, "Refused"),
+            (REFUSED, "a mark named here-2 already exists", true, "Refused"),
+            (REFUSED, "a full backup is already running", false, "Refused"),
+        ] {
+            let member = FakeMember::new(move |_, _| Err((code, error))).await;
+            let client = Client::connect(Options::new([&member.url])).await.expect("a client");
+
+            assert_eq!(create_mark(&client, "here", was_tried).await.finding().reason, expected, "{error}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use kube::ResourceExt as _;
 use serde_json::Value;
 
 use crate::api::names;
+use crate::member_texts::NO_ROOT_USER;
 use crate::objects::pod::run_of;
 use crate::plan::{PodFailure, PodFailureKind, PodState, Run};
 
@@ -73,9 +74,6 @@ const DIRECTORY_NOT_EMPTY_ERROR: &str = "not empty or could not be read";
 const NO_PEERS_ERROR: &str = "cannot fetch cluster info from peer urls";
 /// The error of a member whose release is older than the cluster version.
 const NEWER_CLUSTER_ERROR: &str = "server version is lower than determined cluster version";
-/// The error with which resetting the root password fails if the restored data is from before authentication was set
-/// up.
-const NO_ROOT_ERROR: &str = "there is no user root";
 
 pub fn state(pod: &Pod, now: Timestamp) -> PodState {
     if let Some(deletion) = &pod.metadata.deletion_timestamp {
@@ -116,7 +114,7 @@ fn ended_state(status: &PodStatus, run: Run, is_young: bool) -> Option<PodState>
     let failure = container.and_then(|container| last_failure(container, run));
 
     // The data is restored, and has no root password that would need a reset.
-    if run == Run::Restore && failure.as_ref().is_some_and(|failure| failure.text.contains(NO_ROOT_ERROR)) {
+    if run == Run::Restore && failure.as_ref().is_some_and(|failure| failure.text.contains(NO_ROOT_USER)) {
         return ended(None);
     }
 

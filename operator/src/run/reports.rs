@@ -15,6 +15,7 @@ use doctor::{Endpoint, Metrics, Observed, Samples, Seen};
 use futures_util::future::join_all;
 
 use super::members::{Link, REQUEST_TIMEOUT, Responses};
+use crate::member_texts::QUARANTINED;
 use crate::plan::versions::minor;
 use crate::plan::{Answer, Member};
 
@@ -92,7 +93,7 @@ async fn read(client: &Client, status: &pb::StatusResponse) -> Option<f64> {
     // The client would repeat these members' refusals until the timeout.
     if status.is_learner
         || status.leader == 0
-        || status.errors.iter().any(|error| error.contains("quarantined"))
+        || status.errors.iter().any(|error| error.contains(QUARANTINED))
     {
         return None;
     }
