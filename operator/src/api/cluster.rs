@@ -381,7 +381,7 @@ pub enum IssuerKind {
 }
 
 /// Users and roles. If you remove a user or role from these lists, the operator deletes it from etcd. Users and roles
-/// created in other ways are not changed.
+/// created in other ways are not deleted.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[x_kube(validation = Rule::new(
     "!has(self.users) || self.users.all(user, !has(user.roles) || user.roles.all(role, role == 'root' || (has(self.roles) && self.roles.exists(known, known.name == role))))"
@@ -721,4 +721,11 @@ pub struct Accounts {
     /// The names of the roles.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<String>,
+    /// The users that came from spec.auth before the operator marked such users with the role `retcd.io/managed`. A restore
+    /// of data from that time does not bring them back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmarked_users: Option<Vec<String>>,
+    /// The users in restored data that are not in spec.auth, and may have been removed from it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed_users: Vec<String>,
 }

@@ -2,7 +2,7 @@
 //!
 //! The status records what was applied, with the resource versions of the Secrets. Members are contacted only after a
 //! change, and a password is set only when its Secret has changed. After a restore the data holds older accounts, so
-//! everything is applied again.
+//! everything is applied again. `undeclared_users` decides which users are deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,12 @@ use super::secrets::{
     Missing, Then, applied_password_secret, make_root_password, read, read_own, value_with_version, version,
     write,
 };
+use super::undeclared_users::{self, MANAGED};
 use crate::api::{Access, Accounts, Auth, EtcdCluster, Permission, Role, names};
 use crate::objects::fingerprint;
 use crate::plan::report::Problem;
 
-const ROOT: &str = "root";
+pub(super) const ROOT: &str = "root";
 /// A key in the Secret in which the operator keeps the applied root password. After authentication was disabled, this
 /// key holds the cluster epoch in which that happened.
 const ENDED: &str = "endedInEpoch";
@@ -147,12 +148,18 @@ pub(super) async fn settle(
     }
 
     let root_secret = root_secret(cluster).unwrap_or_default();
+    let applied = status.accounts.unwrap_or_default();
+    let unmarked_users =
+        applied.unmarked_users.clone().unwrap_or_else(|| applied.users.keys().cloned().collect());
+
     let mut passwords = BTreeMap::new();
     let mut wanted = Accounts {
         from: accounts_fingerprint(auth, status.epoch, cluster_id),
         root_secret: root_secret.clone(),
         users: BTreeMap::new(),
         roles: auth.roles.iter().map(|role| role.name.clone()).collect(),
+        unmarked_users: Some(unmarked_users),
+        unconfirmed_users: undeclared_users::still_unconfirmed(client, &applied.unconfirmed_users).await?,
     };
     let users = auth.users.iter().map(|user| (user.name.as_str(), &user.password_secret));
     for (user, secret) in users.chain([(ROOT, &root_secret)]) {
@@ -162,10 +169,14 @@ pub(super) async fn settle(
         wanted.users.insert(user.to_owned(), version);
     }
 
-    let applied = status.accounts.unwrap_or_default();
     if applied == wanted {
         return Ok(AccountsOutcome::Unchanged);
     }
+
+    // This comes first, because a removed user may have a leaked password.
+    let is_restored = status.epoch > 1 || cluster.spec.restore.is_some();
+    wanted.unconfirmed_users =
+        undeclared_users::delete_removed(client, &applied, &wanted, is_restored).await?;
 
     apply_accounts(client, auth, &passwords, &applied, &wanted).await?;
     let password = passwords.remove(ROOT).unwrap_or_default();
@@ -182,10 +193,14 @@ fn accounts_fingerprint(auth: &Auth, epoch: i32, cluster_id: &str) -> String {
     format!("{}-{data_fingerprint}", fingerprint(&[&declared]))
 }
 
+/// Returns whether no restore or promotion lies between the two.
+pub(super) fn has_same_data(applied: &Accounts, wanted: &Accounts) -> bool {
+    applied.from.split('-').nth(1) == wanted.from.split('-').nth(1)
+}
+
 /// Returns whether the user's password in etcd may differ from the desired one.
 fn needs_password(user: &str, applied: &Accounts, wanted: &Accounts) -> bool {
-    let data_fingerprint = |accounts: &Accounts| accounts.from.split('-').nth(1).map(str::to_owned);
-    data_fingerprint(applied) != data_fingerprint(wanted) || applied.users.get(user) != wanted.users.get(user)
+    !has_same_data(applied, wanted) || applied.users.get(user) != wanted.users.get(user)
 }
 
 async fn apply_accounts(
@@ -203,12 +218,6 @@ async fn apply_accounts(
         }
     }
 
-    for user in applied.users.keys().filter(|user| !wanted.users.contains_key(*user)) {
-        tolerate(
-            client.call(pb::AuthUserDeleteRequest { name: user.clone() }).await,
-            &["user name not found"],
-        )?;
-    }
     for role in applied.roles.iter().filter(|role| !wanted.roles.contains(role)) {
         tolerate(
             client.call(pb::AuthRoleDeleteRequest { role: role.clone() }).await,
@@ -228,10 +237,11 @@ async fn apply_accounts(
 
 fn roles_of(auth: &Auth, user: &str) -> BTreeSet<String> {
     if user == ROOT {
-        return BTreeSet::from([ROOT.to_owned()]);
+        return BTreeSet::from([ROOT, MANAGED].map(str::to_owned));
     }
     let declared = auth.users.iter().find(|declared| declared.name == user);
-    declared.into_iter().flat_map(|declared| declared.roles.iter().cloned()).collect()
+    let roles = declared.into_iter().flat_map(|declared| declared.roles.iter().cloned());
+    roles.chain([MANAGED.to_owned()]).collect()
 }
 
 /// Creates a user or updates its roles. Returns whether the user already existed; the password of an existing user is
@@ -274,11 +284,17 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
     client.call(request).await.map(drop).map_err(failed)
 }
 
-async fn apply_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
+pub(super) async fn add_role(client: &Client, name: &str) -> Result<(), Missing> {
     tolerate(
-        client.call(pb::AuthRoleAddRequest { name: ROOT.to_owned() }).await,
+        client.call(pb::AuthRoleAddRequest { name: name.to_owned() }).await,
         &["role name already exists"],
-    )?;
+    )
+}
+
+async fn apply_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
+    add_role(client, ROOT).await?;
+    add_role(client, MANAGED).await?;
+
     for role in roles {
         let name = role.name.clone();
         let mut has = match client.call(pb::AuthRoleGetRequest { role: name.clone() }).await {
@@ -331,14 +347,14 @@ fn permission(declared: &Permission) -> authpb::Permission {
 }
 
 /// Ignores errors which mean that the desired state is already reached.
-fn tolerate<T>(answer: Result<T, Error>, texts: &[&str]) -> Result<(), Missing> {
+pub(super) fn tolerate<T>(answer: Result<T, Error>, texts: &[&str]) -> Result<(), Missing> {
     match answer {
         Err(error) if !texts.iter().any(|text| error.is_server(text)) => Err(failed(error)),
         _ => Ok(()),
     }
 }
 
-fn failed(error: Error) -> Missing {
+pub(super) fn failed(error: Error) -> Missing {
     Missing::Failed(Failed::Other(format!("cannot apply users and roles: {error}")))
 }
 

@@ -39,6 +39,7 @@ mod settings;
 mod status;
 #[cfg(test)]
 mod tests;
+mod undeclared_users;
 mod unreadable;
 mod upgrade_check;
 mod volumes;

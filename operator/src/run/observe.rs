@@ -21,7 +21,9 @@ use super::context::Operator;
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
-use super::{accounts, origins, pod_status, reports, restore, settings, status, unreadable};
+use super::{
+    accounts, origins, pod_status, reports, restore, settings, status, undeclared_users, unreadable,
+};
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
 use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
@@ -260,6 +262,7 @@ async fn query(
         problems.push(accounts::missing_password());
     }
     problems.extend(accounts::lost_authentication(cluster, state.is_auth_enabled));
+    problems.extend(undeclared_users::problem(cluster));
 
     (responses, state)
 }

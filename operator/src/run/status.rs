@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::context::Operator;
 use super::observe::{Objects, Seen};
@@ -236,10 +236,19 @@ pub async fn write_accounts(
 ) -> Result<(), Failed> {
     let clusters: Api<EtcdCluster> =
         Api::namespaced(operator.client.clone(), &cluster.namespace().unwrap_or_default());
-    // Clear the field first, because a merge patch would keep deleted users.
-    for accounts in [None, accounts] {
-        let patch = Patch::Merge(json!({"status": {"accounts": accounts}}));
-        clusters.patch_status(&cluster.name_any(), &PatchParams::default(), &patch).await?;
+
+    // A merge patch keeps what it does not name. Two writes would lose the names of the users if only the first succeeded.
+    let mut new = json!(accounts);
+    if let Some(accounts) = accounts {
+        let old = cluster.status.iter().flat_map(|status| &status.accounts).flat_map(|old| old.users.keys());
+        for user in old.filter(|user| !accounts.users.contains_key(*user)) {
+            new["users"][user] = Value::Null;
+        }
+        new["roles"] = json!(accounts.roles);
+        new["unconfirmedUsers"] = json!(accounts.unconfirmed_users);
     }
+
+    let patch = Patch::Merge(json!({"status": {"accounts": new}}));
+    clusters.patch_status(&cluster.name_any(), &PatchParams::default(), &patch).await?;
     Ok(())
 }

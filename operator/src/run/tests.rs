@@ -5,6 +5,7 @@ mod drift;
 mod failed_calls;
 mod metadata;
 mod unreadable;
+mod users;
 mod volumes;
 
 use std::collections::BTreeMap;

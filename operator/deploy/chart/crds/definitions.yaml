@@ -1949,6 +1949,19 @@ spec:
                   rootSecret:
                     description: The Secret that holds the password of root.
                     type: string
+                  unconfirmedUsers:
+                    description: The users in restored data that are not in spec.auth, and may have been removed from it.
+                    items:
+                      type: string
+                    type: array
+                  unmarkedUsers:
+                    description: |-
+                      The users that came from spec.auth before the operator marked such users with the role `retcd.io/managed`. A restore
+                      of data from that time does not bring them back.
+                    items:
+                      type: string
+                    nullable: true
+                    type: array
                   users:
                     additionalProperties:
                       type: string
