@@ -9,6 +9,7 @@ mod neighbours;
 mod recovery;
 mod rollout;
 mod safety;
+mod trial;
 mod world;
 
 use std::collections::HashSet;
@@ -36,7 +37,7 @@ fn settle(sim: &mut Sim) {
     panic!("it does not come to an end: {:?}\n{sim:#?}", sim.plan());
 }
 
-/// A failed assertion would stop the operator for all clusters.
+/// A violated invariant would block the cluster. In tests it panics.
 #[test]
 fn no_observed_state_fails_an_assertion_of_the_planner() {
     let changes: [fn(&mut Sim); 5] = [
@@ -785,7 +786,6 @@ fn the_cluster_converges_under_random_faults() {
         }
         sim.archive_works = true;
         sim.size = sim.size.max(1);
-        sim.replace_emptied_members();
         settle(&mut sim);
     }
 }

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use super::Quota;
+use super::{Quota, names};
 
 /// Flags that users may not set, because the operator sets them or they would take a member out of its cluster.
 const RESERVED_FLAGS: &str = "['name','data-dir','wal-dir','config-file','listen-peer-urls','listen-client-urls',\
@@ -589,7 +589,7 @@ pub struct EtcdClusterStatus {
     /// The program, version and image that members run or are being updated to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<Release>,
-    /// The last settings with which a member served, as JSON. New members start with these settings.
+    /// The last settings with which a member served, as JSON. A voter with no record of its own restarts with these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_settings: Option<String>,
     /// The member that was last chosen to get the settings in the spec.
@@ -616,7 +616,7 @@ pub struct EtcdClusterStatus {
     /// `Hibernated`, `NotServing` (a quorum runs, but refuses requests), `NoQuorum` (the quorum may return),
     /// `QuorumLost` (too many members lost their data) or `DataLost`.
     /// `Progressing` is true with the reason `Starting`, `Growing`, `Shrinking`, `Replacing`, `Rolling`, `Upgrading`,
-    /// `Restoring`, `Recovering`, `Adopting`, `Expanding` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
+    /// `Restoring`, `Recovering`, `Adopting`, `Expanding`, `Waiting` or `Blocked`, and false with `Settled`, `Paused` or `Hibernated`.
     /// `Degraded` is true if a member, a volume or a Secret has a problem, with a reason such as `ImageMissing`,
     /// `Unschedulable`, `OutOfMemory`, `DiskFull`, `VolumeLost`, `Crashing`, `NodeLost`, `QuotaExceeded`,
     /// `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`, `MembersUnreachable`, `HealthCheckFailed`, `Unreadable`,
@@ -658,6 +658,9 @@ pub struct Move {
     pub member: String,
     /// Whether its pod is still to be replaced. Other members' new pods get the settings with which they last served.
     pub pending: bool,
+    /// Whether the member is trying new settings. Until it has been ready for 60 seconds, other voters keep theirs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<bool>,
 }
 
 /// The member settings that can change during the life of a cluster.
@@ -685,6 +688,23 @@ impl Settings {
 
     pub fn text(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Returns whether the settings differ at most in the annotation that `kubectl etcd restart` sets.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        let was_restarted = |settings: &Self| {
+            settings.pod.as_ref().is_some_and(|pod| pod.annotations.contains_key(names::RESTARTED_AT))
+        };
+        if !was_restarted(self) && !was_restarted(other) {
+            return self == other;
+        }
+
+        let without_restart = |settings: &Self| {
+            let mut settings = settings.clone();
+            settings.pod.get_or_insert_default().annotations.remove(names::RESTARTED_AT);
+            settings
+        };
+        without_restart(self) == without_restart(other)
     }
 
     /// Returns a copy of `cluster` whose spec has these settings.

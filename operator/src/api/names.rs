@@ -21,6 +21,8 @@ pub(crate) const LAST_SETTINGS: &str = "retcd.io/last-settings";
 pub(crate) const SETTINGS: &str = "retcd.io/settings";
 /// Pod annotation: the pod template that the API server rejected for this member, and its reason.
 pub(crate) const REJECTED: &str = "retcd.io/rejected";
+/// Pod annotation: when `kubectl etcd restart` last ran.
+pub(crate) const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 /// Pod annotation: the fingerprint of the pod template.
 pub const TEMPLATE: &str = "retcd.io/template";
 /// Pod annotation: the fingerprint of the archive's Secret when the pod was created.

@@ -194,7 +194,7 @@ pub(super) async fn restart(session: &Session, name: &str, flags: &Flags) -> any
             format!("{name} has fewer than three members and is unavailable while one restarts. Continue?");
         confirm(flags.bool("yes"), &question)?;
     }
-    let annotations = json!({"kubectl.kubernetes.io/restartedAt": Timestamp::now().to_string()});
+    let annotations = json!({names::RESTARTED_AT: Timestamp::now().to_string()});
     let patch = Patch::Merge(json!({"spec": {"pod": {"annotations": annotations}}}));
     session.clusters().patch(name, &PatchParams::default(), &patch).await?;
     print(format_args!("{name}: rolling restart requested. Follow it with `kubectl etcd status {name}`\n"))

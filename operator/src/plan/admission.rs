@@ -2,7 +2,7 @@
 //!
 //! - A restart, a restore and a promotion wait until the new pod has passed a dry run.
 //! - If a pod is rejected all the same, its member returns with its own settings. That pod records the rejection, so
-//!   that `moves` treats it like any moved member that does not come up.
+//!   that its `trial` does not end.
 
 use super::report::Problem;
 use super::step::{Change, Next, Step, Why, doing};
@@ -70,7 +70,7 @@ pub fn replacements(world: &World, next: &Next, degraded: &str) -> Vec<Replaceme
 }
 
 /// Returns whether all other members are stopped after this change, because a new epoch begins.
-fn replaces_cluster(change: &Change) -> bool {
+pub(super) fn replaces_cluster(change: &Change) -> bool {
     matches!(change, Change::Filled | Change::Alone(..))
 }
 

@@ -68,8 +68,11 @@ pub fn record_observations(world: &World) -> Option<Decision> {
         }
     }
 
-    let serves_with_spec =
-        |member: &Member| world.is_updated(member) && world.peer(member).is_some_and(|peer| peer.serves);
+    let serves_with_spec = |member: &Member| {
+        world.is_updated(member)
+            && !member.has_served_with_other_settings()
+            && world.peer(member).is_some_and(|peer| peer.serves)
+    };
     let is_spec_new = world.noted.release.is_some() && world.noted.template != world.wanted.template;
     if is_spec_new && world.current().any(serves_with_spec) {
         return record(Step::Note(Note::Served));

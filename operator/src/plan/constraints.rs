@@ -161,6 +161,8 @@ impl Constraints {
             is_cut_off: false,
             node: None,
             age: Duration::ZERO,
+            ready_for: Duration::ZERO,
+            was_oom_killed: false,
             settings: Some(settings),
             rejection: None,
         })

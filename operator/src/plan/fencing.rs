@@ -1,10 +1,8 @@
 //! Stops fenced members, so that their volumes can be inspected or salvaged.
 
-use doctor::state::Action;
-
 use super::step::{Step, Why, doing};
 use super::world::{Member, PodState, Volume, World};
-use super::{Decision, adoption, members, safety};
+use super::{Decision, adoption, members, pods, safety, stops};
 
 /// Stops a fenced member once the cluster can do without it. The other rules neither start it nor delete its PVC.
 pub fn stop(world: &World) -> Option<Decision> {
@@ -25,7 +23,7 @@ fn stop_member(world: &World, member: &Member) -> Option<Decision> {
 
     let step = match world.roster.as_ref().zip(world.peer(member)) {
         Some((roster, peer)) => safety::stop_step(world, roster, peer, pod),
-        None => Step::DeletePod { name: name.clone(), uid: pod.uid.clone() },
+        None => pods::delete(member, pod),
     };
 
     // A budget may refuse the eviction for as long as a lost member counts as a voter.
@@ -40,14 +38,9 @@ fn stop_member(world: &World, member: &Member) -> Option<Decision> {
 
 /// Returns why a fenced member is left running.
 pub(super) fn obstacle(world: &World, member: &Member) -> Option<String> {
-    match world.peer(member) {
-        _ if safety::is_allowed(world, &member.name) => None,
-        _ if matches!(member.volume, Volume::Leaving { .. }) => {
-            Some("its PVC is terminating, and would be deleted with its pod".to_owned())
-        }
-        _ if !member.runs() || world.is_without_quorum() || world.was_removed(member) => None,
-        // A member that is not ready may still vote.
-        Some(peer) => safety::stop_obstacle(world, peer, Action::Stop),
-        None => Some("the operator cannot examine the members".to_owned()),
+    if matches!(member.volume, Volume::Leaving { .. }) && !safety::is_allowed(world, &member.name) {
+        return Some("its PVC is terminating, and would be deleted with its pod".to_owned());
     }
+
+    stops::quorum_obstacle(world, member)
 }

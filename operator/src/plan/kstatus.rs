@@ -5,6 +5,7 @@
 
 use super::admission::{QUOTA_EXCEEDED, REJECTED};
 use super::copies::OTHER_NAMESPACE;
+use super::invariants::INTERNAL_ERROR;
 use super::moves;
 use super::report::{Finding, Problem};
 use super::world::World;
@@ -12,7 +13,8 @@ use super::world::World;
 /// The reasons of a false `Available` condition from which the cluster cannot recover without the user.
 pub(super) const LOST: [&str; 2] = ["QuorumLost", "DataLost"];
 /// Reasons of `Degraded` that stop a change until the user acts.
-const BLOCKING: [&str; 11] = [
+const BLOCKING: [&str; 12] = [
+    INTERNAL_ERROR,
     QUOTA_EXCEEDED,
     REJECTED,
     OTHER_NAMESPACE,
@@ -26,7 +28,7 @@ const BLOCKING: [&str; 11] = [
     "UpgradeBlocked",
 ];
 
-/// Returns the [`condition`], which is also `Stalled` once a moved member has not served for too long.
+/// Returns the [`condition`], which is also `Stalled` once a moved member has not served for too long, or was OOM-killed.
 #[doc(hidden)]
 pub fn of_cluster(world: &World, conditions: &[Finding]) -> Option<Finding> {
     let found = condition(conditions)?;

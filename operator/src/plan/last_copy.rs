@@ -2,16 +2,12 @@
 //! pod is a deletion.
 
 use super::safety;
-use super::step::Step;
 use super::world::{Member, Volume, World};
 use crate::api::{Start, names};
 
-/// Checks a step that any rule has chosen.
-pub(super) fn step_obstacle(world: &World, step: &Step) -> Option<String> {
-    let (Step::DeletePod { name, .. } | Step::EvictPod { name, .. }) = step else { return None };
-    let member = world.member(name)?;
-
-    Some(format!("{name} is not stopped: {}. Next: {}", obstacle(world, member)?, release_advice(member)))
+/// Checks that a member's pod can be stopped, and says how to proceed if not.
+pub(super) fn stop_obstacle(world: &World, member: &Member) -> Option<String> {
+    Some(format!("{}. Next: {}", obstacle(world, member)?, release_advice(member)))
 }
 
 /// Checks that every member's pod can be stopped.

@@ -11,8 +11,8 @@
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
 //!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
 //! - No member is stopped for a pod that the API server would reject: see `admission`.
-//! - Each member keeps the settings with which it has served, and a change of the spec stops at most one: see `moves`.
-//! - No rule can stop a pod whose terminating PVC holds data that is still needed: [`next`] checks each step.
+//! - Each member keeps the settings with which it has served, and new settings are tried on one: see `trial`.
+//! - No rule can stop a pod that the quorum needs, or whose terminating PVC holds needed data: see `stops`.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
 
@@ -45,7 +45,9 @@ pub mod safety;
 #[doc(hidden)]
 pub mod settings;
 mod step;
+mod stops;
 mod timers;
+mod trial;
 pub mod versions;
 mod volumes;
 mod world;
@@ -91,15 +93,18 @@ pub fn decide(world: &World, constraints: &Constraints) -> Next {
         (next, _) => next,
     };
 
-    match next {
+    let next = match next {
         Next::Do(_, doing) if constraints.failures.has_stopped_planning() => {
             match keep_members_running(world, constraints) {
-                step @ Next::Do(..) => step,
+                next @ (Next::Do(..) | Next::Wait(Doing { why: Why::Blocked, .. })) => next,
                 Next::Wait(_) | Next::Settled => Next::Wait(doing),
             }
         }
         next => next,
-    }
+    };
+
+    debug_assert_eq!(invariants::problem(&next), None);
+    next
 }
 
 /// Applies the rules for missing and failed pods ahead of those that normally come first. A step of those may keep
@@ -120,9 +125,8 @@ fn keep_members_running(world: &World, constraints: &Constraints) -> Next {
 
     let rules: &[PlanRule<'_>] = &[
         &|world| pods::create_missing(world, constraints),
-        &settings::record,
+        &trial::record_outcome,
         &|world| repair::move_failing(world, constraints),
-        &repair::take_back,
         &|world| pods::replace_finished(world, constraints),
     ];
     first_decision(world, constraints, rules)
@@ -150,9 +154,8 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &promotion::raise_revision,
         &pods::open_promoted,
         &|world| pods::create_missing(world, constraints),
-        &settings::record,
+        &trial::record_outcome,
         &|world| repair::move_failing(world, constraints),
-        &repair::take_back,
         &|world| pods::replace_finished(world, constraints),
         &|world| copies::block_later_rules(world, constraints),
         &pods::replace_first_pod,
@@ -176,11 +179,13 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
 fn first_decision(world: &World, constraints: &Constraints, rules: &[PlanRule<'_>]) -> Next {
     let mut first_wait = None;
     for rule in rules {
-        match rule(world).map(|decision| admission::check_switch(constraints, decision)) {
+        match rule(world).map(|decision| check_switch(world, constraints, decision)) {
             None => {}
             Some(Decision::Do(step, doing)) => {
-                invariants::check(world, &step);
-                return match last_copy::step_obstacle(world, &step) {
+                if let Err(violation) = invariants::check(world, &step) {
+                    return Next::Wait(violation);
+                }
+                return match stops::obstacle(world, constraints, &step) {
                     None => Next::Do(step, doing),
                     Some(text) => Next::Wait(Doing { why: Why::Waiting, text }),
                 };
@@ -195,11 +200,19 @@ fn first_decision(world: &World, constraints: &Constraints, rules: &[PlanRule<'_
     first_wait.or(blocked).map_or(Next::Settled, Next::Wait)
 }
 
+/// Postpones a restore or a promotion that would stop the serving members for one that may not start.
+fn check_switch(world: &World, constraints: &Constraints, decision: Decision) -> Decision {
+    trial::check_switch(world, admission::check_switch(constraints, decision))
+}
+
 /// Describes the progress of the current EtcdRestore.
 pub fn restore_text(world: &World) -> String {
     let rules = [old_members::stop, promotion::recover, bootstrap::restore, promotion::raise_revision];
-    let text = match rules.iter().find_map(|rule| rule(world)) {
-        Some(Decision::Do(step, doing)) => last_copy::step_obstacle(world, &step).unwrap_or(doing.text),
+    let constraints = &Constraints::default();
+    let decision = rules.iter().find_map(|rule| rule(world));
+
+    let text = match decision.map(|decision| check_switch(world, constraints, decision)) {
+        Some(Decision::Do(step, doing)) => stops::obstacle(world, constraints, &step).unwrap_or(doing.text),
         Some(Decision::Hold(doing) | Decision::Background(doing)) => doing.text,
         None => format!("{} is restarting from the selected data", world.cluster),
     };
@@ -212,3 +225,6 @@ pub fn restore_text(world: &World) -> String {
         None => text,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -88,8 +88,8 @@ pub fn replace_finished(world: &World, constraints: &Constraints) -> Option<Deci
         }
 
         let doing = doing(Why::Starting, format!("restarting {}", member.name));
-        // Otherwise settings that end a pod would be tried and taken back for ever.
-        if settings::is_on_trial(world, member) && settings::keeps_own(world, member) {
+        // Otherwise settings that end a pod would alternate with the member's own for ever.
+        if settings::has_unproven_settings(world, member) {
             return moves::move_member(world, member, delete(member, pod), doing);
         }
         Some(Decision::Do(delete(member, pod), doing))

@@ -7,7 +7,7 @@ use doctor::state::{Quarantine, State};
 
 use super::report::Problem;
 use super::world::{Grow, Member, PodFailure, PodFailureKind, Volume, World};
-use super::{FAULT_LIMIT, adoption, bootstrap, fencing, repair, safety};
+use super::{FAULT_LIMIT, adoption, bootstrap, fencing, repair, safety, trial};
 use crate::api::{Start, names};
 use crate::member_texts;
 
@@ -44,6 +44,7 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
     found.extend(unreachable(world));
     found.extend(no_voter(world));
     found.extend(foreign_absence(world));
+    found.extend(trial::problem(world));
     found.extend(repair::held_repair(world));
 
     // The first problem gives the condition its reason.
@@ -173,7 +174,7 @@ fn keep_disk(world: &World, member: &Member) -> String {
 
 /// Returns the advice for a member that reports damage. `if_replaceable` applies if the operator can replace it.
 fn damage_advice(world: &World, member: &Member, if_replaceable: &'static str) -> &'static str {
-    if member.has_served_with_other_settings() {
+    if member.has_served_with_other_settings() && !member.is_lost() {
         "keep its PVC, and revert the change, because its new settings may be the cause"
     } else if safety::can_replace(world, member) {
         if_replaceable
@@ -347,7 +348,7 @@ fn pod_problem(world: &World, member: &Member) -> Option<Problem> {
         PodFailureKind::DiskFull => {
             ("DiskFull", "raise storage.size; the member then restarts within five minutes")
         }
-        PodFailureKind::Data => {
+        PodFailureKind::Data | PodFailureKind::Empty => {
             let replaced = "no action is needed: the operator replaces this member";
             ("DataDamaged", damage_advice(world, member, replaced))
         }

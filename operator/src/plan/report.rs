@@ -2,7 +2,7 @@
 
 use super::step::{Next, Why};
 use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Roster, Volume, World};
-use super::{copies, kstatus, old_members, problems, safety};
+use super::{copies, invariants, kstatus, old_members, problems, safety};
 use crate::api::Start;
 
 /// A condition without its timestamps.
@@ -23,6 +23,7 @@ pub struct Problem {
 
 /// Returns the conditions of a cluster, `Available` first.
 pub fn conditions(world: &World, next: &Next, paused: bool, problems: &[Problem]) -> Vec<Finding> {
+    let problems = &Vec::from_iter(invariants::problem(next).into_iter().chain(problems.iter().cloned()));
     let available = available(world, paused, problems);
     let degraded = degraded(world, problems, &available);
 

@@ -1,12 +1,12 @@
 //! Settings belong to a member: its next pod gets those with which it last served, unless it is being moved to the spec.
 //!
-//! A member is *moved* by replacing its pod with one that has the spec. `moves` decides when.
+//! A new member gets the spec, because its first pod decides on which node its volume is.
 
 use std::sync::Arc;
 
-use super::Decision;
 use super::step::{Change, Step, Why, doing};
 use super::world::{Member, World};
+use super::{Decision, trial};
 use crate::api::{Settings, Start};
 
 /// Why a pod has earlier settings.
@@ -17,8 +17,8 @@ pub struct Rejection {
     pub message: String,
 }
 
-/// Returns the settings with which a member last served. An added member has those with which another one has served.
-/// A restored or promoted member has none.
+/// Returns the settings with which a member last served. Without a record of them, these are the settings with which
+/// another one has served. A restored or promoted member has none.
 fn own_settings<'a>(world: &'a World, member: &'a Member) -> Option<&'a Arc<Settings>> {
     let is_newly_restored =
         member.start == Start::Restore && !member.voted && member.served_settings.is_none();
@@ -42,18 +42,27 @@ pub(super) fn rejection<'a>(world: &World, member: &'a Member) -> Option<&'a Rej
 
 /// Returns whether the member's next pod gets the member's own settings.
 pub(super) fn keeps_own(world: &World, member: &Member) -> bool {
-    own_settings(world, member).is_some() && !is_move_pending(world, member)
+    member.voted && own_settings(world, member).is_some() && !is_move_pending(world, member)
 }
 
 /// Returns whether the member's pod has other settings than the member's own, or the member has none yet.
-pub(super) fn is_on_trial(world: &World, member: &Member) -> bool {
-    let in_pod = member.pod.as_ref().and_then(|pod| pod.settings.as_ref());
-    in_pod.is_some() && in_pod != own_settings(world, member)
+pub(super) fn has_unproven_settings(world: &World, member: &Member) -> bool {
+    member.pod_settings().is_some_and(|in_pod| !are_its_own(world, member, in_pod))
 }
 
-/// Returns whether the member's pod already has the [`fallback`] settings.
-pub(super) fn has_fallback_settings(world: &World, member: &Member) -> bool {
-    member.pod.as_ref().is_some_and(|pod| pod.settings == Some(fallback(world, member)))
+/// Returns whether the spec has other settings than the member's own.
+pub(super) fn is_spec_new(world: &World, member: &Member) -> bool {
+    !are_its_own(world, member, &world.wanted.settings)
+}
+
+fn are_its_own(world: &World, member: &Member, settings: &Settings) -> bool {
+    own_settings(world, member).is_some_and(|own| own.is_equivalent(settings))
+}
+
+/// Returns whether a member's pod has the settings of the spec. If such a pod is outdated, it lacks only a requested
+/// restart or what belongs to no member, such as the trusted CAs, so its move tries nothing new.
+pub(super) fn has_settings_of_spec(world: &World, member: &Member) -> bool {
+    member.pod_settings().is_some_and(|in_pod| in_pod.is_equivalent(&world.wanted.settings))
 }
 
 /// Returns the settings of a member's next pod: its own if `as_before` is set, and otherwise the spec.
@@ -74,17 +83,18 @@ pub(super) fn fallback(world: &World, member: &Member) -> Arc<Settings> {
     }
 }
 
-/// Makes the settings with which a member serves its own.
+/// Makes the settings with which a member serves its own. Those that replace other ones must first pass the trial period.
 pub(super) fn record(world: &World) -> Option<Decision> {
     let mut serving = world.current().filter(|member| world.peer(member).is_some_and(|peer| peer.serves));
 
     serving.find_map(|member| {
-        let settings = member.pod.as_ref()?.settings.clone()?;
-        if member.served_settings.as_ref() == Some(&settings) {
+        let settings = member.pod_settings()?;
+        let is_in_doubt = member.has_served_with_other_settings() && !trial::has_passed(member);
+        if member.served_settings.as_ref() == Some(settings) || is_in_doubt {
             return None;
         }
 
-        let step = Step::ChangeMember { name: member.name.clone(), change: Change::Served(settings) };
+        let step = Step::ChangeMember { name: member.name.clone(), change: Change::Served(settings.clone()) };
         Some(Decision::Do(step, doing(Why::Waiting, format!("recording the settings of {}", member.name))))
     })
 }

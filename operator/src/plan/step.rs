@@ -45,6 +45,8 @@ pub enum Why {
     Expanding,
     Hibernated,
     Waiting,
+    /// The planner has chosen a step that violates an invariant.
+    Blocked,
 }
 
 impl Why {
@@ -62,6 +64,7 @@ impl Why {
             Self::Expanding => "Expanding",
             Self::Hibernated => "Hibernated",
             Self::Waiting => "Waiting",
+            Self::Blocked => "Blocked",
         }
     }
 }
@@ -181,7 +184,7 @@ pub enum Note {
     Adopted,
     /// A member is serving with the current settings, so they are recorded as the last settings that worked.
     Served,
-    /// Begins or ends the move of a member to the spec. `None` withdraws it.
+    /// Begins or ends the move of a member to the spec, or ends its trial.
     Move(Option<Move>),
 }
 

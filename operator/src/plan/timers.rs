@@ -3,9 +3,8 @@
 //! | Timer | Runs while | An edit of the spec | A restarted operator |
 //! |---|---|---|---|
 //! | `absence` | A voter is not seen serving | | Continues from the status |
-//! | `down_for` | A member is not up, in the sense of `moves` | | Starts at zero |
+//! | `down_for` | A member does not serve. A voter's exit resets it | | Starts at zero |
 //! | `delay` | A change waits for the member | Resets it | Continues from the age of the pod |
-//! | `total_delay` | The same | | Starts at zero |
 //! | `fault` | Serving voters report a fault | | Continues from the status |
 
 use std::collections::BTreeMap;
@@ -31,31 +30,32 @@ pub struct Timers {
 #[derive(Clone, Copy, Debug)]
 struct MemberTimers {
     served: bool,
+    ran: bool,
     absence: Option<Duration>,
     down_for: Option<Duration>,
     delay: Option<Duration>,
-    total_delay: Option<Duration>,
 }
 
 impl Timers {
-    /// Sets `fault_age`, and each member's `absence`, `down_for` and delays. On entry, the first two hold what the
+    /// Sets `fault_age`, and each member's `absence`, `down_for` and `delay`. On entry, the first two hold what the
     /// status implies, from which a restarted operator continues.
     pub fn update(&mut self, world: &mut World, now: Instant) {
         let elapsed = self.time.map_or(Duration::ZERO, |time| now.duration_since(time));
         let earlier = std::mem::take(&mut self.members);
 
-        // Whether a member is up depends on the absence of the others.
         for index in 0..world.members.len() {
-            let member = &world.members[index];
-            world.members[index].absence = absence(world, member, earlier.get(&member.name), elapsed);
-        }
+            let last = earlier.get(&world.members[index].name);
+            world.members[index].absence = absence(world, &world.members[index], last, elapsed);
 
-        for index in 0..world.members.len() {
             let member = &world.members[index];
-            let last = earlier.get(&member.name);
             let is_expected = world.wanted.size > 0 && member.epoch == world.epoch() && !member.filling;
 
             let is_down = is_expected && !moves::is_up(world, member);
+            // The time without a quorum must not count against the kubelet's attempt to restart a voter.
+            let down_for = match last {
+                Some(last) if last.ran && member.voted && !member.runs() => None,
+                _ => last.and_then(|last| last.down_for),
+            };
             let delay = match last {
                 _ if !is_expected || !moves::delays_change(world, member) => None,
                 None => Some(recorded_delay(world, member)),
@@ -64,16 +64,15 @@ impl Timers {
             };
             let timers = MemberTimers {
                 served: is_seen_serving(world, member),
+                ran: member.runs(),
                 absence: member.absence,
-                down_for: advance(is_down, last.and_then(|last| last.down_for), elapsed),
+                down_for: advance(is_down, down_for, elapsed),
                 delay,
-                total_delay: advance(delay.is_some(), last.and_then(|last| last.total_delay), elapsed),
             };
 
             self.members.insert(member.name.clone(), timers);
             world.members[index].down_for = timers.down_for.unwrap_or_default();
             world.members[index].delay = timers.delay.unwrap_or_default();
-            world.members[index].total_delay = timers.total_delay.unwrap_or_default();
         }
 
         self.fault = match self.fault {

@@ -168,12 +168,10 @@ pub struct Member {
     pub answer: Option<Answer>,
     /// The time since the operator last saw this voter serve. `None` while it serves.
     pub absence: Option<Duration>,
-    /// For how long the member has neither served nor, without a quorum, answered its peers.
+    /// For how long the member has not served. It starts again when a voter's process exits.
     pub down_for: Duration,
     /// For how long the change to the current spec has waited for this member.
     pub delay: Duration,
-    /// The same, but not reset by further edits.
-    pub total_delay: Duration,
     /// The settings with which the member last served.
     pub served_settings: Option<Arc<Settings>>,
 }
@@ -224,6 +222,10 @@ pub struct Pod {
     /// The node that the pod is scheduled on.
     pub node: Option<String>,
     pub age: Duration,
+    /// For how long the pod has been ready without a restart.
+    pub ready_for: Duration,
+    /// Whether the last exit of its container was an OOM kill.
+    pub was_oom_killed: bool,
     /// `None` for a job, and if an earlier operator created the pod from settings that are not stored.
     pub settings: Option<Arc<Settings>>,
     pub rejection: Option<Rejection>,
@@ -289,8 +291,10 @@ pub enum PodFailureKind {
     Config,
     Memory,
     DiskFull,
-    /// The member's data is damaged or missing.
+    /// The member's data is damaged.
     Data,
+    /// The member has had data, but its volume is empty. No setting can cause that.
+    Empty,
     /// The member's data does not fit that of its peers. Either side may be the wanted one.
     Refused,
     /// The member's data comes from a newer version.
@@ -321,8 +325,6 @@ pub struct Answer {
     pub revision: i64,
     pub raft_index: u64,
     pub version: String,
-    /// Whether the member is connected to a peer. It is asked only while there is no member list.
-    pub has_peer: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -583,8 +585,12 @@ impl Member {
 
     /// Returns whether the member's data is permanently lost, with its volume or through corruption.
     pub fn is_lost(&self) -> bool {
-        let reports_damage = self.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data);
-        self.begun && (!self.has_volume() || (reports_damage && !self.has_served_with_other_settings()))
+        let reports_loss = match self.pod_failure().map(|failure| failure.kind) {
+            Some(PodFailureKind::Empty) => true,
+            Some(PodFailureKind::Data) => !self.has_served_with_other_settings(),
+            _ => false,
+        };
+        self.begun && (!self.has_volume() || reports_loss)
     }
 
     /// Returns whether the member has its own PVC, and that is not being deleted.
@@ -595,8 +601,12 @@ impl Member {
     /// Returns whether the member has served with other settings than its pod's. The new ones may then be the cause of
     /// any failure, even of a report of damage.
     pub(super) fn has_served_with_other_settings(&self) -> bool {
-        let in_pod = self.pod.as_ref().and_then(|pod| pod.settings.as_ref());
-        !self.alone && in_pod.zip(self.served_settings.as_ref()).is_some_and(|(new, served)| new != served)
+        let both = self.pod_settings().zip(self.served_settings.as_ref());
+        !self.alone && both.is_some_and(|(new, served)| !new.is_equivalent(served))
+    }
+
+    pub(super) fn pod_settings(&self) -> Option<&Arc<Settings>> {
+        self.pod.as_ref()?.settings.as_ref()
     }
 
     /// Returns the reason why the member is not running.

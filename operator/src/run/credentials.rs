@@ -146,6 +146,8 @@ mod tests {
                 is_cut_off: false,
                 node: None,
                 age: std::time::Duration::ZERO,
+                ready_for: std::time::Duration::ZERO,
+                was_oom_killed: false,
                 settings: None,
                 rejection: None,
             };

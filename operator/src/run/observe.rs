@@ -523,7 +523,6 @@ fn member(
         absence: recorded_absence(record),
         down_for: Duration::ZERO,
         delay: Duration::ZERO,
-        total_delay: Duration::ZERO,
         served_settings: settings::of_member(record),
         name,
     }
@@ -602,6 +601,8 @@ fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod
         is_cut_off: pod_status::is_cut_off(pod),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         age: age.and_then(|age| age.try_into().ok()).unwrap_or_default(),
+        ready_for: pod_status::ready_for(pod, Timestamp::now()),
+        was_oom_killed: pod_status::was_oom_killed(pod),
         settings: settings::of_pod(pod),
         rejection: settings::rejection(pod),
     };
@@ -680,7 +681,6 @@ fn answer(status: &pb::StatusResponse) -> Answer {
         revision: header.map_or(0, |header| header.revision),
         raft_index: status.raft_index,
         version: status.version.clone(),
-        has_peer: false,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Interprets a pod's status: whether it is running and, if not, why.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -197,6 +198,23 @@ pub fn is_cut_off(pod: &Pod) -> bool {
         && status.conditions.iter().flatten().any(is_unready)
 }
 
+/// Returns for how long the pod has been ready. The condition can miss a quick restart of the container.
+pub fn ready_for(pod: &Pod, now: Timestamp) -> Duration {
+    let since = pod.status.as_ref().and_then(|status| {
+        let ready = condition(status, "Ready").filter(|condition| condition.status == "True")?;
+        let running = current_container(status)?.state.as_ref()?.running.as_ref()?;
+        ready.last_transition_time.iter().chain(&running.started_at).map(|time| time.0).max()
+    });
+
+    since.and_then(|since| now.duration_since(since).try_into().ok()).unwrap_or_default()
+}
+
+/// Returns whether the last exit of the pod's container was an OOM kill, even if it runs again.
+pub fn was_oom_killed(pod: &Pod) -> bool {
+    let container = pod.status.as_ref().and_then(current_container);
+    container.and_then(failed_exit).is_some_and(|end| is_out_of_memory(&end))
+}
+
 /// Returns whether the pod's restore container completed, whatever happened to the pod afterwards.
 pub fn has_fetched(pod: &Pod) -> bool {
     let mut containers = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
@@ -313,11 +331,12 @@ fn job_failure_kind(cause: &str, run: Run) -> PodFailureKind {
 /// Classifies the exit of a member that has logged a reason code.
 fn kind_from_reason_code(code: &str, cause: &str, run: Run) -> PodFailureKind {
     match code {
-        "damaged" | "emptied" => PodFailureKind::Data,
+        "damaged" => PodFailureKind::Data,
+        "emptied" => PodFailureKind::Empty,
         code if REFUSAL_CODES.contains(&code) => PodFailureKind::Refused,
         // The codes for these two errors also cover other causes.
         _ if cause.contains(NEWER_CLUSTER_ERROR) => PodFailureKind::Newer,
-        "join-failed" if has_empty_volume(cause, run) => PodFailureKind::Data,
+        "join-failed" if has_empty_volume(cause, run) => PodFailureKind::Empty,
         _ => PodFailureKind::Crash,
     }
 }
@@ -328,9 +347,13 @@ fn kind_from_text(cause: &str, run: Run) -> PodFailureKind {
         return PodFailureKind::Newer;
     }
 
+    if has_empty_volume(cause, run) {
+        return PodFailureKind::Empty;
+    }
+
     let reports_lost_data = LOST_DATA_ERRORS.iter().any(|text| cause.contains(text));
     let may_recover = cause.contains(REPAIRABLE_ERROR) || cause.contains(REVERTED_VOLUME_ERROR);
-    if has_empty_volume(cause, run) || (reports_lost_data && !may_recover) {
+    if reports_lost_data && !may_recover {
         return PodFailureKind::Data;
     }
     PodFailureKind::Crash
@@ -482,7 +505,7 @@ mod tests {
         for (code, error, kind) in [
             ("damaged", "wal: unexpected EOF", PodFailureKind::Data),
             ("damaged", "file size too small", PodFailureKind::Data),
-            ("emptied", "it has run before", PodFailureKind::Data),
+            ("emptied", "it has run before", PodFailureKind::Empty),
             ("disk-full", "disk quota exceeded", PodFailureKind::DiskFull),
             ("damage-found", "checksum mismatch", PodFailureKind::Crash),
             ("of-a-later-release", "invalid database", PodFailureKind::Crash),
@@ -552,6 +575,28 @@ mod tests {
         check(true, "True", false);
         check(false, "False", false);
         check(true, "False", true);
+    }
+
+    #[test]
+    fn readiness_counts_from_the_last_start_and_an_oom_kill_outlasts_it() {
+        let time = |second| Timestamp::from_second(second).expect("a time");
+
+        for (is_ready, ready_since, started, last_exit, expected) in [
+            ("True", 30, 20, "Error", (70, false)),
+            ("True", 30, 90, "OOMKilled", (10, true)),
+            ("False", 30, 20, "OOMKilled", (0, true)),
+            ("True", 130, 120, "Error", (0, false)),
+        ] {
+            let container = json!({"name": "etcd", "state": {"running": {"startedAt": Time(time(started))}},
+                "lastState": {"terminated": {"exitCode": 137, "reason": last_exit}}});
+            let ready =
+                json!({"type": "Ready", "status": is_ready, "lastTransitionTime": Time(time(ready_since))});
+            let pod =
+                json!({"metadata": {}, "status": {"containerStatuses": [container], "conditions": [ready]}});
+            let pod = serde_json::from_value(pod).expect("a pod");
+
+            assert_eq!((ready_for(&pod, time(100)).as_secs(), was_oom_killed(&pod)), expected);
+        }
     }
 
     #[test]

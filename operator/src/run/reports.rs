@@ -104,18 +104,13 @@ async fn read(client: &Client, status: &pb::StatusResponse) -> Option<f64> {
     Some(started.elapsed().as_secs_f64())
 }
 
-/// Finds out which unready voters are connected to a peer, and how recent the data of those without a status is, so that
-/// a user can choose one to promote. Without a quorum, a member that has restarted serves no clients, and no member
-/// accepts a password.
+/// Finds out how recent the data of the voters without a status is, so that a user can choose one to promote. Without a
+/// quorum, a member that has restarted serves no clients, and no member accepts a password.
 pub async fn add_positions(link: &Link, members: &mut [Member]) {
-    let unready = members.iter_mut().filter(|member| member.voted && !member.is_ready());
-    let requests = unready.map(|member| async {
-        let Some(found) = link.metrics(&member.name).await.and_then(|page| position(&page, member.id?))
-        else {
-            return;
-        };
-        let has_peer = found.has_peer;
-        member.answer.get_or_insert(found).has_peer = has_peer;
+    let silent =
+        members.iter_mut().filter(|member| member.voted && !member.is_ready() && member.answer.is_none());
+    let requests = silent.map(|member| async {
+        member.answer = link.metrics(&member.name).await.and_then(|page| position(&page, member.id?));
     });
     join_all(requests).await;
 }
@@ -130,7 +125,6 @@ fn position(page: &str, id: u64) -> Option<Answer> {
         revision: metrics.value("etcd_debugging_mvcc_current_revision")? as i64,
         raft_index: metrics.value("etcd_server_proposals_applied_total")? as u64,
         version: metrics.by("etcd_server_version", "server_version").into_keys().next()?.to_owned(),
-        has_peer: metrics.by("etcd_network_active_peers", "Remote").values().any(|active| *active > 0.0),
     })
 }
 
@@ -148,10 +142,5 @@ mod tests {
             Some((1_000_008, 6))
         );
         assert_eq!(position(page, 0xa2), None);
-
-        for active in [0, 1] {
-            let page = format!("{page}etcd_network_active_peers{{Local=\"a1\",Remote=\"a2\"}} {active}\n");
-            assert_eq!(position(&page, 0xa1).map(|answer| answer.has_peer), Some(active == 1));
-        }
     }
 }

@@ -452,6 +452,7 @@ async fn a_lost_pod_gets_the_previous_settings_while_new_ones_fail() {
         let text = server.all(kind)["demo-1"].to_string().replace("demo-1", "demo-2");
         let mut other: Value = serde_json::from_str(&text).expect("it was one");
         other["spec"]["volume"] = Value::Null;
+        other["spec"]["voted"] = json!(true);
         server.put(kind, other);
     }
     let release = server.all("etcdclusters")["demo"]["status"]["release"].clone();

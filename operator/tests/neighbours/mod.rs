@@ -42,8 +42,7 @@ fn rejected_settings_replace_no_pod_even_after_a_crash() {
         assert_eq!(pods(&cluster.sim), before);
 
         cluster.sim.admission = Admission::default();
-        cluster.turns(30);
-        assert!(cluster.sim.is_as_wanted());
+        cluster.converge();
     }
 }
 
@@ -125,8 +124,7 @@ fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
         assert_eq!(cluster.sim.running(), size - 1);
 
         cluster.sim.end_shortage();
-        cluster.turns(30);
-        assert!(cluster.sim.is_as_wanted());
+        cluster.converge();
     }
 }
 
@@ -188,7 +186,7 @@ fn a_quota_that_the_old_pods_fill_holds_no_restart() {
     cluster.sim.template = 1;
     cluster.sim.admission.quota = Some(6);
 
-    for _ in 0..30 {
+    for _ in 0..60 {
         assert_eq!(cluster.turns(1).stalled(), None);
     }
     assert!(cluster.sim.is_as_wanted());
@@ -211,8 +209,7 @@ fn a_rejection_that_no_dry_run_shows_costs_one_restart() {
         assert_eq!(pods(&cluster.sim), after);
 
         cluster.sim.edit();
-        cluster.turns(40);
-        assert!(cluster.sim.is_as_wanted());
+        cluster.converge();
     }
 }
 
@@ -228,8 +225,7 @@ fn a_change_resumes_once_the_quota_that_rejected_its_pod_is_raised() {
     assert!(cluster.turns(20).says("demo-2 has its last working settings"));
 
     cluster.sim.admission.quota = None;
-    cluster.turns(30);
-    assert!(cluster.sim.is_as_wanted());
+    cluster.converge();
 }
 
 #[test]
@@ -241,7 +237,7 @@ fn a_lost_pod_returns_after_another_member_has_taken_the_rest_of_the_quota() {
 
     for name in ["demo-1", "demo-2", "demo-3"] {
         cluster.sim.lose_pod(name);
-        assert_eq!(cluster.turns(10).stalled(), Some("QuotaExceeded"));
+        assert_eq!(cluster.turns(16).stalled(), Some("QuotaExceeded"));
         assert_eq!(cluster.sim.running(), 3);
     }
 }

@@ -9,55 +9,91 @@ use operator::plan::{Next, PodState, Source, Step, Timers, World, next, report};
 
 use super::settle;
 use super::world::Sim;
+use super::world::cases::{Case, Cases};
+use super::world::changes::Changes;
 use super::world::edits::{Accidents, Edits};
 use super::world::sequence::{Faults, Sequence};
 
-/// Higher seeds that reach rare combinations, such as the loss of a node during a download.
-const RARE_SEEDS: [u64; 8] = [113, 143, 173, 192, 230, 391, 418, 528];
-
-/// `SEEDS=5000` runs more sequences, and `SEED=7,9` only those.
+/// `SEEDS=5000` runs more sequences, and `SEED=7,9` only those. `--nocapture` shows the cases that each one reaches.
 #[test]
 fn sequences_keep_the_data_and_the_quorum_and_the_advice_leads_to_a_serving_cluster() {
-    run_seeds(Faults::Outages, &RARE_SEEDS);
+    let saved = [
+        (64, Case::NodeLostDuringPromotion),
+        (113, Case::NodeLostBesideTerminatingPvc),
+        (143, Case::NodeLostBesideTerminatingPvc),
+        (173, Case::RecoveryBesideTerminatingPvc),
+        (192, Case::RecoveryBesideTerminatingPvc),
+        (230, Case::NodeLostBeforeFirstServing),
+        (391, Case::NodeLostBesideTerminatingPvc),
+        (418, Case::NodeLostDuringDownload),
+        (528, Case::WithdrawnMove),
+    ];
+    for_each_seed(&saved, |seed| Sequence::run(seed, Faults::Outages));
 }
 
 #[test]
 fn sequences_with_unready_voters_faulty_learners_and_a_lost_status_do_so_too() {
-    run_seeds(Faults::All, &[227, 253, 371, 507, 589]);
+    let saved = [
+        (227, Case::NodeLostBeforeFirstServing),
+        (253, Case::UnreadyVoterBesideCutLink),
+        (371, Case::UnreadyVoterBesideCutLink),
+        (507, Case::ScaleDownWithUnreadyVoterAndTerminatingPvc),
+        (589, Case::UnreadyVoterBesideCutLink),
+    ];
+    for_each_seed(&saved, |seed| Sequence::run(seed, Faults::All));
 }
 
 #[test]
 fn sequences_with_rejections_moved_volumes_and_foreign_edits_do_so_too() {
-    run_seeds(Faults::Neighbours, &[200, 559, 576]);
+    let saved = [559, 576].map(|seed| (seed, Case::RejectedPodReturnsWithOwnSettings));
+    for_each_seed(&saved, |seed| Sequence::run(seed, Faults::Neighbours));
 }
 
 #[test]
 fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
-    run_seeds(Faults::Crowding, &[128, 202]);
+    let saved = [128, 202].map(|seed| (seed, Case::RestoreInCopyThatHasNotServed));
+    for_each_seed(&saved, |seed| Sequence::run(seed, Faults::Crowding));
 }
 
 #[test]
 fn edits_and_crashes_end_no_quorum_that_a_stateful_set_keeps() {
-    for_each_seed(&[361], |seed| Edits::run(seed, Accidents::Plain));
+    for_each_seed(&[(7, Case::WithdrawnMove)], |seed| Edits::run(seed, Accidents::Plain));
 }
 
 #[test]
 fn edits_that_blame_the_data_or_the_network_cost_neither_a_quorum_nor_a_volume() {
-    for_each_seed(&[224], |seed| Edits::run(seed, Accidents::Misleading));
+    let saved = [(3, Case::NewSettingsReportDamage), (224, Case::BadSettingsOnTwoVoters)];
+    for_each_seed(&saved, |seed| Edits::run(seed, Accidents::Misleading));
 }
 
-fn run_seeds(faults: Faults, rare: &[u64]) {
-    for_each_seed(rare, |seed| Sequence::run(seed, faults));
+#[test]
+fn changes_complete_on_local_volumes_despite_restores_oom_kills_and_absent_members() {
+    let saved = [
+        (1, Case::FailingVoterBesideAbsentOne),
+        (2, Case::VolumesInTwoPools),
+        (3, Case::OomKillWithNewSettings),
+        (10, Case::RestoreBesideFailedSettings),
+    ];
+    for_each_seed(&saved, Changes::run);
 }
 
-fn for_each_seed(rare: &[u64], run: impl Fn(u64) + RefUnwindSafe) {
+/// Runs the first seeds and the `saved` ones, each of which must reach its case.
+fn for_each_seed(saved: &[(u64, Case)], run: impl Fn(u64) -> Cases + RefUnwindSafe) {
     let count = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
-    let seeds: Vec<u64> = match std::env::var("SEED") {
+    let seeds: BTreeSet<u64> = match std::env::var("SEED") {
         Ok(list) => list.split(',').map(|seed| seed.parse().expect("SEED is a list of numbers")).collect(),
-        Err(_) => (1..=count).chain(rare.iter().copied()).collect(),
+        Err(_) => (1..=count).chain(saved.iter().map(|(seed, _)| *seed)).collect(),
     };
-    let failed: Vec<_> = seeds.into_iter().filter(|seed| catch_unwind(|| run(*seed)).is_err()).collect();
 
+    let check = |seed| {
+        let reached = run(seed);
+        println!("seed {seed} reaches {reached:?}");
+
+        for (_, case) in saved.iter().filter(|(saved, _)| *saved == seed) {
+            assert!(reached.contains(case), "seed {seed} no longer reaches {case:?}: save one that does");
+        }
+    };
+    let failed = Vec::from_iter(seeds.into_iter().filter(|seed| catch_unwind(|| check(*seed)).is_err()));
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 

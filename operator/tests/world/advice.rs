@@ -62,26 +62,18 @@ impl Sim {
         }
     }
 
-    /// Deletes the PVCs of voters whose disks were wiped during a move, which the operator cannot tell from bad settings.
-    pub fn replace_emptied_members(&mut self) {
-        for _ in 0..100 {
-            let emptied = self.volumes.iter().find(|(_, disk)| disk.memo.voted && disk.data.is_none());
-            let Some(name) = emptied.map(|(name, _)| name.clone()) else { return };
-
-            let advice = format!("{name}: its data are gone. Next: keep its PVC, and revert");
-            if self.condition("Degraded").1.contains(&advice) {
-                self.delete_claim(&name);
-            }
-            self.turn();
-        }
-    }
-
     /// Follows the advice that discards no data. Returns whether there was any.
     fn follow_harmless_advice(&mut self, status: &Status) -> bool {
         let is_named = |node: &&String| status.says(&format!("kubectl taint nodes {node} "));
 
         if status.says("remove spec.restore") {
             (self.restore, self.target) = (false, None);
+        } else if status.says("revert the change")
+            && self.pools.contains_key(&self.template)
+            && !self.has_quorum()
+        {
+            self.edit();
+            self.pools.remove(&self.template);
         } else if status.says("raise the quota") && self.admission.quota.is_some() {
             self.admission.quota = None;
         } else if status.says("correct the cause, or") && self.admission.policy.is_some() {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use operator::plan::PodFailureKind;
 
 use super::admission::has_settings;
+use super::cases::Cases;
 use super::flaws::{Flaw, Stage};
 use super::sequence::{Sequence, Status};
 use super::stateful_set::StatefulSet;
@@ -31,23 +32,29 @@ pub struct Edits {
     volumes: Vec<u64>,
     /// For how many turns only the StatefulSets have had a quorum.
     turns_behind: usize,
+    /// Each edit restarts the time after which the status is `Stalled`.
+    turns_since_edit: usize,
     /// The image of each spec so far, by the number of its settings.
     images: BTreeMap<u32, String>,
 }
 
 impl Edits {
-    pub fn run(seed: u64, accidents: Accidents) {
+    pub fn run(seed: u64, accidents: Accidents) -> Cases {
         let mut random = Random(seed);
         let mut random_images = Random(!seed);
         let mut edits = Self::new(seed, [1, 3, 3, 3, 5][random.below(5)]);
 
         for _ in 0..ACTIONS {
+            let spec = edits.cluster.sim.template;
             let action = match accidents {
                 Accidents::Misleading if random.below(2) == 0 => edits.mislead(&mut random),
                 _ => edits.act(&mut random),
             };
             let image = edits.choose_image(&mut random_images);
             edits.cluster.record(format!("{action}, image {image}"));
+            if edits.cluster.sim.template != spec {
+                edits.turns_since_edit = 0;
+            }
 
             let longest = [3, 12, 60][random.below(3)];
             edits.turns(random.below(longest) + 1);
@@ -57,6 +64,7 @@ impl Edits {
         }
         edits.turns(RECOVERY_TURNS + 10);
         edits.correct();
+        edits.cluster.reached
     }
 
     fn new(seed: u64, size: usize) -> Self {
@@ -70,7 +78,7 @@ impl Edits {
         let oracles = StatefulSet::in_each_order(&voters, cluster.sim.template);
         let volumes = cluster.sim.volumes.values().map(|disk| disk.uid).collect();
         let images = BTreeMap::from([(cluster.sim.template, cluster.sim.wanted.image.clone())]);
-        Self { cluster, voters, oracles, volumes, turns_behind: 0, images }
+        Self { cluster, voters, oracles, volumes, turns_behind: 0, turns_since_edit: 0, images }
     }
 
     /// Makes half of the edits change the image too. A revert returns to the image of that spec.
@@ -165,6 +173,8 @@ impl Edits {
 
     fn turn(&mut self) -> Status {
         let status = self.cluster.turns(1);
+        self.turns_since_edit += 1;
+
         let sim = &self.cluster.sim;
         self.oracles.iter_mut().for_each(|oracle| oracle.turn(sim.template, &sim.flaws));
 
@@ -174,12 +184,23 @@ impl Edits {
 
         let is_behind = !sim.has_quorum()
             && self.oracles.iter().all(|oracle| oracle.has_quorum(&sim.flaws))
+            && !self.needs_revert(&status)
             && !self.have_served_with_different_bad_settings();
         self.turns_behind = if is_behind { self.turns_behind + 1 } else { 0 };
         if self.turns_behind > RECOVERY_TURNS {
             self.cluster.fail("a StatefulSet has a quorum, and the cluster does not regain one", &status);
         }
         status
+    }
+
+    /// Returns whether a bad edit has reached a voter that was already failing, and the status says what to do. The
+    /// operator does not guess why such a member stays down, so the edit can reach further failing ones.
+    fn needs_revert(&self, status: &Status) -> bool {
+        let sim = &self.cluster.sim;
+        let has_bad_repair = self.cluster.invariants.repaired.iter().any(|name| sim.stage(name).is_some());
+        let advises_revert = status.stalled().is_some() && status.says("revert the change");
+
+        has_bad_repair && (advises_revert || self.turns_since_edit <= RECOVERY_TURNS)
     }
 
     /// Returns whether the quorum needs voters that have served with different settings, all of which fail later. A failing
@@ -205,9 +226,21 @@ impl Edits {
         sim.allowed_stops = quarantined.cloned().collect();
     }
 
-    /// Settings that work must reach every voter without further help, whatever has happened before.
+    /// Without a quorum, the member on trial cannot become ready. Only the user can then release the other failing voters.
+    fn release_held_voters(&mut self, status: &Status) {
+        let sim = &mut self.cluster.sim;
+        let held =
+            self.voters.iter().filter(|name| status.says(&format!("{name} keeps its earlier settings")));
+
+        if !sim.has_quorum() {
+            sim.allowed_stops.extend(held.cloned());
+        }
+    }
+
+    /// Settings that work must reach every voter, whatever has happened before. Only two cases need the user's help.
     fn correct(&mut self) {
         self.cluster.sim.edit();
+        self.turns_since_edit = 0;
         self.cluster.record("correct the spec".to_owned());
 
         for turn in 1.. {
@@ -216,6 +249,10 @@ impl Edits {
             }
 
             let status = self.turn();
+            if turn >= RECOVERY_TURNS / 2 {
+                self.release_held_voters(&status);
+            }
+
             let sim = &self.cluster.sim;
             if self
                 .voters
@@ -225,7 +262,7 @@ impl Edits {
                 return;
             }
 
-            if turn == 3 * RECOVERY_TURNS {
+            if turn == 4 * RECOVERY_TURNS {
                 let is_failing = |name: &String| sim.live(name).is_none();
                 let violation = if self.voters.iter().any(is_failing) {
                     "correct settings do not reach a failing voter"

@@ -31,6 +31,8 @@ pub enum Stage {
     IsIsolated,
     /// It serves until it is this many turns old, and fails from then on.
     ServesFor(u64),
+    /// It is OOM-killed when it has been ready for this many turns, and serves again after the kubelet has restarted it.
+    IsKilledOnce(u32),
     /// It runs and votes, but serves no clients, because it takes its sound database for damaged.
     IsQuarantined,
 }
@@ -95,8 +97,33 @@ impl Sim {
                 Some(PodState::Ended { trouble: failure(PodFailureKind::Schedule), rested: age > 3 })
             }
             Stage::ServesFor(turns) if age > turns => Some(PodState::Down(failure(PodFailureKind::Memory))),
-            Stage::ServesFor(_) | Stage::Hangs | Stage::IsIsolated | Stage::IsQuarantined => None,
+            Stage::ServesFor(_)
+            | Stage::IsKilledOnce(_)
+            | Stage::Hangs
+            | Stage::IsIsolated
+            | Stage::IsQuarantined => None,
         }
+    }
+
+    pub(super) fn exceed_memory_limit(&mut self, name: &str) {
+        let pod = &self.pods[name];
+
+        match self.stage(name) {
+            Some(Stage::IsKilledOnce(turns)) if pod.ready_turns == turns && !pod.was_oom_killed => {
+                self.kill_for_memory(name, 2);
+            }
+            Some(Stage::ServesFor(turns)) if self.turns - pod.created > turns => {
+                self.kill_for_memory(name, 0)
+            }
+            _ => {}
+        }
+    }
+
+    /// The kubelet restarts the container after `turns`.
+    pub fn kill_for_memory(&mut self, name: &str, turns: u64) {
+        self.crash_for(name, turns);
+        self.fail(name, PodFailureKind::Memory);
+        self.pods.get_mut(name).expect("it exists").was_oom_killed = true;
     }
 
     /// Returns what a running member reports about its data.
@@ -122,9 +149,10 @@ impl Sim {
         self.pods.get(name)?.template.split(' ').next()?.parse().ok()
     }
 
-    /// Changes the spec to settings that have never been used.
+    /// Changes the spec to settings that have never been used. They select the same nodes.
     pub fn edit(&mut self) {
         self.newest_template = self.newest_template.max(self.template) + 1;
+        self.pools.extend(self.pools.get(&self.template).map(|pool| (self.newest_template, *pool)));
         self.template = self.newest_template;
     }
 

@@ -1,15 +1,17 @@
 //! What must hold after each step of a sequence. The checks use the simulated truth, not the planner's view of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use operator::plan::{Change, Doing, Note, PodState, Run, Step, World};
 
 use super::sequence::{Status, TURN};
-use super::{Disk, Process, Sim, truth};
+use super::{Disk, Process, Sim, template_of, truth};
 
 /// How long the status may stay `Healthy` during a fault.
 const REPORT_LIMIT: Duration = Duration::from_secs(60);
+/// For how many turns new settings must work.
+pub(super) const TRIAL_TURNS: u32 = 12;
 const CUT_LINK: &str = "Healthy although a link is cut";
 
 pub(super) type Checked = Result<(), &'static str>;
@@ -24,6 +26,12 @@ pub(super) struct Invariants {
     restarted: Vec<String>,
     /// The member that a corrected or reverted spec may reach, whatever the state of the others.
     last_restarted: Option<String>,
+    /// The voter that was serving when it was stopped for new settings, until they have worked.
+    tried: Option<String>,
+    /// The member of the recorded move, if it was serving then. It gets the spec even if someone else stops it.
+    chosen: Option<String>,
+    /// The voters that were already failing when they got their settings, while none was trying any.
+    pub(super) repaired: BTreeSet<String>,
 }
 
 pub(super) fn require(holds: bool, violation: &'static str) -> Checked {
@@ -39,6 +47,44 @@ impl Invariants {
     pub(super) fn user_acted(&mut self) {
         self.replaced = None;
         self.restarted.clear();
+    }
+
+    pub(super) fn is_trying_settings(&self) -> bool {
+        self.tried.is_some()
+    }
+
+    fn note_stop(&mut self, sim: &Sim, name: &String) {
+        if sim.settings_of(name) == Some(sim.template) && sim.pods[name].release == sim.settings().release {
+            return;
+        }
+
+        if sim.serves_clients(name) || (self.tried.is_some() && sim.allowed_stops.contains(name)) {
+            self.tried = Some(name.clone());
+            self.repaired.remove(name);
+        } else if self.tried.is_none() {
+            self.repaired.insert(name.clone());
+        }
+    }
+
+    fn end_trial(&mut self, sim: &Sim) {
+        let has_worked = |name: &str| {
+            sim.pods.get(name).is_some_and(|pod| {
+                let was_killed = pod.was_oom_killed && sim.settings_of(name) == Some(sim.template);
+                pod.ready_turns >= TRIAL_TURNS && pod.rejected.is_none() && !was_killed
+            })
+        };
+        let is_gone = |name: &String| {
+            sim.current_voters().all(|voter| voter != name)
+                || sim.volumes.get(name).is_none_or(|disk| disk.leaving)
+        };
+        let is_reverted = |name: &str| {
+            sim.records[name]
+                .last_settings
+                .as_ref()
+                .is_some_and(|own| template_of(own) == sim.wanted_template())
+        };
+
+        self.tried.take_if(|name| has_worked(name) || is_gone(name) || is_reverted(name));
     }
 
     /// A pod without a UID stands for one that the API server has rejected in every form.
@@ -60,14 +106,26 @@ impl Invariants {
                 require(is_newest, "the cluster resumes from the data before a restore")?;
                 self.replaced = serving.filter(|_| sim.roster().is_some());
             }
-            Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. } => check_undoable(sim)?,
+            Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. } => {
+                check_undoable(sim)?;
+                check_switch(sim, self.tried.as_ref())?;
+            }
             Step::DeletePod { name, .. } | Step::EvictPod { name, .. }
                 if doing.text.contains("restart") && !is_unused && sim.would_run(name) =>
             {
                 if self.last_restarted.as_ref() != Some(name) {
-                    check_second_member(sim, name)?;
+                    check_second_member(sim, name, self.tried.as_ref())?;
+                    check_oom_kills(sim, name)?;
                 }
                 self.restarted.push(name.clone());
+            }
+            Step::Note(Note::Move(Some(last))) => {
+                let is_change = sim.settings_of(&last.member) != Some(sim.template);
+                self.chosen = (last.pending && is_change && sim.serves_clients(&last.member))
+                    .then(|| last.member.clone());
+            }
+            Step::CreatePod { name, as_before: false, .. } if self.chosen.as_ref() == Some(name) => {
+                self.tried = self.chosen.take();
             }
             Step::Promote { id, .. } => check_promotion(sim, *id)?,
             Step::ChangeMember { name, change: Change::Leave } if doing.text.contains("scale down") => {
@@ -75,6 +133,13 @@ impl Invariants {
                 check_placement(sim, name)?;
             }
             _ => {}
+        }
+        if let Step::DeletePod { name, .. } | Step::EvictPod { name, .. } = step
+            && doing.text.contains("restart")
+            && sim.pods.contains_key(name)
+            && sim.current_voters().any(|voter| voter == name)
+        {
+            self.note_stop(sim, name);
         }
         sim.take(step);
 
@@ -100,6 +165,7 @@ impl Invariants {
     }
 
     pub(super) fn check_status(&mut self, sim: &Sim, status: &Status) -> Checked {
+        self.end_trial(sim);
         truth::check(sim, status)?;
 
         let mut running =
@@ -178,23 +244,47 @@ fn check_undoable(sim: &Sim) -> Checked {
     require(!is_at_risk || lasts, "a recovery destroys the last copy within reach")
 }
 
-/// Only a restart shows that new settings are bad. That may cost one voter, but no second that would run.
-fn check_second_member(sim: &Sim, stopped: &String) -> Checked {
+/// A restore or a promotion starts one member with the spec.
+fn check_switch(sim: &Sim, tried: Option<&String>) -> Checked {
+    let has_failed = |name: &String| {
+        sim.settings_of(name) == Some(sim.template) && sim.stage(name).is_some() && sim.live(name).is_none()
+    };
+    let has_other_settings =
+        |name: &String| sim.is_ready(name) && sim.settings_of(name) != Some(sim.template);
+
+    require(
+        !tried.is_some_and(has_failed) || !sim.current_voters().any(has_other_settings),
+        "a serving cluster is stopped for settings that do not work",
+    )
+}
+
+fn check_oom_kills(sim: &Sim, stopped: &String) -> Checked {
+    let has_spec = |name: &String| sim.settings_of(name) == Some(sim.template);
+    let was_killed = sim.current_voters().any(|name| has_spec(name) && sim.pods[name].was_oom_killed);
+    let has_working_settings =
+        sim.serves_clients(stopped) && sim.pods[stopped].settings == sim.records[stopped].last_settings;
+
+    require(
+        !was_killed || !has_working_settings || has_spec(stopped) || sim.allowed_stops.contains(stopped),
+        "a change continues after an OOM kill",
+    )
+}
+
+/// Only a restart shows that new settings are bad. That may cost one voter, but no second that would run. A voter that
+/// was failing before it got them shows nothing, so it protects only those that serve.
+fn check_second_member(sim: &Sim, stopped: &String, tried: Option<&String>) -> Checked {
     let template = sim.wanted_template();
     let has_failed = |(name, pod): (&String, &Process)| {
         let is_bad = pod.waits_for_room() || (sim.stage(name).is_some() && sim.live(name).is_none());
         let is_voter =
             sim.records.get(name).is_some_and(|record| record.voted && record.epoch == sim.noted.epoch);
-        is_voter && pod.template == template && is_bad
+        is_voter && pod.template == template && is_bad && (tried == Some(name) || sim.serves_clients(stopped))
     };
-    // While no member runs, settings that only cut a member off from its peers seem to work.
-    let has_witness = sim.pods.keys().any(|name| sim.live(name).is_some());
     // Of two moved members that do not reach each other, either may be at fault, so both get a corrected spec.
     let is_moved = sim.pods[stopped].settings != sim.records[stopped].last_settings;
 
     require(
         !sim.pods.iter().any(has_failed)
-            || !has_witness
             || is_moved
             || sim.pods[stopped].template == template
             || sim.allowed_stops.contains(stopped),
@@ -240,6 +330,11 @@ fn check_placement(sim: &Sim, removed: &str) -> Checked {
 }
 
 impl Sim {
+    /// A quarantined member votes, but does not serve.
+    fn serves_clients(&self, name: &str) -> bool {
+        self.is_ready(name) && self.live(name).is_some_and(|data| self.serves(data.cluster, data.id))
+    }
+
     /// Returns whether a voter runs, or only waits for the kubelet.
     fn would_run(&self, name: &str) -> bool {
         let is_backing_off =

@@ -3,6 +3,8 @@
 
 pub mod admission;
 mod advice;
+pub mod cases;
+pub mod changes;
 pub mod edits;
 pub mod flaws;
 mod invariants;
@@ -20,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use doctor::state::Health;
-use operator::api::{PodSettings, Program, Release, Settings, Start};
+use operator::api::{Move, PodSettings, Program, Release, Settings, Start};
 use operator::plan::origins::gives_own_urls;
 use operator::plan::settings::{Rejection, for_pod};
 use operator::plan::versions::{Images, minor};
@@ -81,6 +83,8 @@ pub struct Disk {
     class: String,
     /// The node that the disk is attached to.
     node: Option<String>,
+    /// The pool of that node. The first pod on the disk decides it.
+    pool: Option<u32>,
     /// The recovery target that its cluster began with.
     target: Option<usize>,
     /// Whether the PVC was deleted. It disappears together with its pod.
@@ -111,6 +115,9 @@ struct Process {
     is_dead: bool,
     /// The turn in which the pod got its address.
     created: u64,
+    /// For how many turns it has been ready.
+    ready_turns: u32,
+    was_oom_killed: bool,
     rejected: Option<Rejection>,
     state: PodState,
 }
@@ -142,6 +149,12 @@ pub struct Sim {
     pub size: usize,
     pub template: u32,
     newest_template: u32,
+    /// How often `kubectl etcd restart` has run.
+    pub restarts: u32,
+    /// The node pool that each number of settings selects. The others fit on any node.
+    pools: BTreeMap<u32, u32>,
+    /// Whether a recorded move has ended without a stop.
+    has_withdrawn_move: bool,
     pub flaws: Vec<Flaw>,
     /// How far the pods with each of these images get, whatever their other settings.
     pub bad_images: BTreeMap<String, Stage>,
@@ -232,8 +245,12 @@ fn crashed(text: &str) -> PodState {
 
 /// Returns the fingerprint of a pod template, which begins with the number of its settings.
 fn template_of(settings: &Settings) -> String {
-    let number = settings.pod.as_ref().and_then(|pod| pod.priority_class_name.as_ref());
-    format!("{} {:?}", number.expect("all settings have one"), settings.release)
+    let pod = settings.pod.as_ref().expect("all settings have one");
+    let number = pod.priority_class_name.as_ref().expect("all settings have one");
+    let Release { program, version, image } = &settings.release;
+    let restart = pod.annotations.values().next().map_or("", String::as_str);
+
+    format!("{number} {program:?} {version} {image} {restart}")
 }
 
 /// Describes a step for the log of a failed test.
@@ -257,6 +274,9 @@ impl Sim {
             size,
             template: 0,
             newest_template: 0,
+            restarts: 0,
+            pools: BTreeMap::new(),
+            has_withdrawn_move: false,
             flaws: Vec::new(),
             bad_images: BTreeMap::new(),
             bad_template: None,
@@ -363,6 +383,24 @@ impl Sim {
         self.noted_version = self.next_id();
     }
 
+    /// Leaves only the records that the operator of release 0.8.0 writes. It took one ready probe as proof of settings.
+    pub fn keep_records_of_0_8(&mut self) {
+        self.noted.last_move.iter_mut().for_each(|last| last.trial = None);
+
+        for name in Vec::from_iter(self.current_voters().cloned()) {
+            if self.is_ready(&name) || matches!(self.stage(&name), Some(Stage::ServesFor(1..))) {
+                let settings = self.pods[&name].settings.clone();
+                self.records.get_mut(&name).expect("it exists").last_settings = settings;
+            }
+        }
+    }
+
+    /// Leaves only the records that the operator of release 0.7.0 writes.
+    pub fn keep_records_of_0_7(&mut self) {
+        self.noted.last_move = None;
+        self.records.values_mut().for_each(|record| record.last_settings = None);
+    }
+
     pub fn release(&mut self, program: Program, version: &str) {
         self.wanted = images().release(program, version, None);
     }
@@ -377,8 +415,12 @@ impl Sim {
     }
 
     fn settings(&self) -> Settings {
-        let pod =
+        let mut pod =
             PodSettings { priority_class_name: Some(self.template.to_string()), ..PodSettings::default() };
+        if self.restarts > 0 {
+            pod.annotations.insert("kubectl.kubernetes.io/restartedAt".to_owned(), self.restarts.to_string());
+        }
+
         let release = self.noted.release.as_ref().unwrap_or(&self.wanted).clone();
         Settings { release, pod: Some(pod), flags: BTreeMap::new(), backup: None }
     }
@@ -402,9 +444,15 @@ impl Sim {
         row.foreign || self.live(&row.name).is_some_and(|data| (data.cluster, data.id) == (cluster, id))
     }
 
-    fn has_peer(&self, data: Data) -> bool {
-        let mut others = self.clusters[data.cluster].peers.keys().filter(|id| **id != data.id);
-        others.any(|id| self.is_up(data.cluster, *id) && !self.is_cut(data.id, *id))
+    fn is_ready(&self, name: &str) -> bool {
+        let data = self.live(name).filter(|data| !self.unready.contains_key(&data.id));
+        data.is_some_and(|data| self.leads_to_majority(data.cluster))
+    }
+
+    fn current_voters(&self) -> impl Iterator<Item = &String> {
+        let voters =
+            self.records.iter().filter(|(_, record)| record.voted && record.epoch == self.noted.epoch);
+        voters.map(|(name, _)| name)
     }
 
     fn leads_to_majority(&self, cluster: usize) -> bool {
@@ -602,6 +650,12 @@ impl Sim {
         self.end_backoffs();
         for name in self.pods.keys().cloned().collect::<Vec<_>>() {
             self.start(&name);
+            self.exceed_memory_limit(&name);
+        }
+        for name in self.pods.keys().cloned().collect::<Vec<_>>() {
+            let is_ready = self.is_ready(&name);
+            let pod = self.pods.get_mut(&name).expect("it exists");
+            pod.ready_turns = if is_ready { pod.ready_turns + 1 } else { 0 };
         }
         for cluster in 0..self.clusters.len() {
             if !self.leads_to_majority(cluster) {
@@ -643,7 +697,7 @@ impl Sim {
         if pod.state != PodState::Down(None) {
             return;
         }
-        if self.is_on_dead_node(name) {
+        if self.is_on_dead_node(name) || !self.bind_to_pool(name) {
             return self.unplace(name, "2 node(s) had volume node affinity conflict");
         }
         if !pod.run.is_job() && self.lacks_room(&pod.template) {
@@ -688,7 +742,7 @@ impl Sim {
             served: false,
             namespace,
         };
-        let gone = || PodFailure { kind: PodFailureKind::Data, text: "its data are gone".to_owned() };
+        let gone = || PodFailure { kind: PodFailureKind::Empty, text: "its data are gone".to_owned() };
         let is_filling = self.records.get(name).is_some_and(|record| record.filling);
         let (state, data) = match (pod.run, data) {
             (Run::Raise, data) => {
@@ -849,17 +903,14 @@ impl Sim {
                 template: pod.template.clone(),
                 voter: pod.voter,
                 age: Duration::ZERO,
+                ready_for: Duration::MAX,
+                was_oom_killed: pod.was_oom_killed,
                 settings: pod.settings.clone(),
                 rejection: pod.rejected.clone(),
                 is_cut_off: pod.is_dead,
                 node: disk.and_then(|disk| disk.node.clone()),
                 state: match pod.state {
-                    PodState::Running { .. } => {
-                        let data = self.live(name).filter(|data| !self.unready.contains_key(&data.id));
-                        PodState::Running {
-                            ready: data.is_some_and(|data| self.leads_to_majority(data.cluster)),
-                        }
-                    }
+                    PodState::Running { .. } => PodState::Running { ready: self.is_ready(name) },
                     ref other => other.clone(),
                 },
             });
@@ -874,7 +925,6 @@ impl Sim {
                     leader: leader.unwrap_or(0),
                     revision,
                     raft_index: data.index,
-                    has_peer: !is_isolated && self.has_peer(data),
                     ..Answer::default()
                 }
             });
@@ -894,10 +944,9 @@ impl Sim {
                 absence: (record.voted
                     && !self.live(name).is_some_and(|data| self.serves(data.cluster, data.id)))
                 .then_some(self.absence),
-                // Only a `Sequence` measures time. Without one, each fault counts as a lasting one.
-                down_for: if self.live(name).is_some() { Duration::ZERO } else { Duration::MAX },
+                // Only a `Sequence` measures time. Without one, each state counts as a lasting one.
+                down_for: if self.is_ready(name) { Duration::ZERO } else { Duration::MAX },
                 delay: Duration::ZERO,
-                total_delay: Duration::ZERO,
                 served_settings: record.last_settings.clone(),
                 leaving: record.leaving,
                 is_last_leader: record.last_led == Some(record.epoch),
@@ -1046,7 +1095,7 @@ impl Sim {
                 self.noted.template = Some(self.wanted_template());
                 self.noted.settings = Some(Arc::new(self.settings()));
             }
-            Step::Note(Note::Move(last)) => self.noted.last_move.clone_from(last),
+            Step::Note(Note::Move(last)) => self.record_move(last.clone()),
             Step::Note(Note::Release(release)) => self.noted.release = Some(release.clone()),
             Step::CreateMember { name, epoch, start, restore } => {
                 self.records.entry(name.clone()).or_insert(Record {
@@ -1125,6 +1174,7 @@ impl Sim {
                     original: None,
                     class,
                     node: self.next_node(),
+                    pool: None,
                     target: self.target,
                     leaving: false,
                 };
@@ -1160,6 +1210,16 @@ impl Sim {
             Step::ScaleAdopted { replicas } => self.scale(*replicas),
             step => self.change_cluster(step),
         }
+    }
+
+    fn record_move(&mut self, last: Option<Move>) {
+        let ends_move = last.as_ref().is_none_or(|last| !last.pending);
+        if let Some(pending) = self.noted.last_move.as_ref().filter(|earlier| earlier.pending && ends_move) {
+            self.has_withdrawn_move |=
+                self.settings_of(&pending.member).is_some_and(|own| own != self.template);
+        }
+
+        self.noted.last_move = last;
     }
 
     fn create_pod(
@@ -1199,6 +1259,8 @@ impl Sim {
             joins: is_first && !is_new && self.roster().is_some(),
             is_dead: false,
             created: self.turns,
+            ready_turns: 0,
+            was_oom_killed: false,
             rejected,
             state: PodState::Down(None),
         };

@@ -88,6 +88,7 @@ impl Sim {
         if pod.run == Run::Member && !pod.is_dead && matches!(pod.state, PodState::Running { .. }) {
             self.backoffs.push((pod.uid, self.turns + turns));
             self.fail(name, PodFailureKind::Crash);
+            self.pods.get_mut(name).expect("it exists").ready_turns = 0;
         }
     }
 

@@ -40,6 +40,25 @@ impl Sim {
         }
     }
 
+    /// Changes the spec so that it selects nodes on which no volume is yet.
+    pub fn move_to_new_pool(&mut self) {
+        self.edit();
+        self.pools.insert(self.template, self.template);
+    }
+
+    /// Ties a new volume to the pool that its pod selects. Returns whether the pod can run where its volume is.
+    pub(super) fn bind_to_pool(&mut self, name: &str) -> bool {
+        let settings = match self.pods[name].run {
+            Run::Restore => Some(self.template),
+            _ => self.settings_of(name),
+        };
+        let selected = settings.and_then(|settings| self.pools.get(&settings).copied());
+        let Some(disk) = self.volumes.get_mut(name) else { return true };
+
+        let bound = *disk.pool.get_or_insert(selected.unwrap_or(0));
+        selected.is_none_or(|selected| selected == bound)
+    }
+
     pub fn node_of(&self, name: &str) -> Option<&String> {
         self.volumes.get(name)?.node.as_ref()
     }

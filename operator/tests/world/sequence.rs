@@ -7,6 +7,7 @@ use doctor::state::Health;
 use operator::plan::report::{self, Finding};
 use operator::plan::{Failures, Next, Source, Timers, World, kstatus, restore_text};
 
+use super::cases::Cases;
 use super::invariants::Invariants;
 use super::{Random, Sim, describe};
 
@@ -15,6 +16,8 @@ const ACTIONS: usize = 8;
 /// How often the user reads the status at the end, and the number of turns between two readings.
 const READINGS: usize = 25;
 const READING_TURNS: usize = 30;
+/// The number of turns in which a change must reach seven members.
+const CHANGE_TURNS: usize = 160;
 
 /// The faults that a sequence draws from.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +66,8 @@ pub struct Sequence {
     absent_since: BTreeMap<String, Instant>,
     /// The last reason of `Degraded`.
     degraded: &'static str,
-    invariants: Invariants,
+    pub(super) invariants: Invariants,
+    pub(super) reached: Cases,
     /// The actions and steps so far.
     log: Vec<String>,
 }
@@ -77,11 +81,12 @@ impl Sequence {
             absent_since: BTreeMap::new(),
             degraded: "",
             invariants: Invariants::default(),
+            reached: Cases::new(),
             log: Vec::new(),
         }
     }
 
-    pub fn run(seed: u64, faults: Faults) {
+    pub fn run(seed: u64, faults: Faults) -> Cases {
         let mut random = Random(seed);
         let mut sim = Sim::new([1, 3, 3, 5][random.below(4)]);
         sim.seed = seed;
@@ -120,7 +125,7 @@ impl Sequence {
                 }
             }
         }
-        sequence.recover();
+        sequence.recover()
     }
 
     /// Notes what the user has done.
@@ -142,10 +147,24 @@ impl Sequence {
         self.turn()
     }
 
+    /// Runs until the cluster matches its spec and no change is in progress, which must need no help.
+    pub fn converge(&mut self) {
+        for turn in 1.. {
+            let status = self.turn();
+            if self.sim.is_as_wanted() && status.change.is_none() {
+                return;
+            }
+            if turn == CHANGE_TURNS {
+                self.fail("the change does not complete", &status);
+            }
+        }
+    }
+
     fn turn(&mut self) -> Status {
         self.now += TURN;
         self.sim.tick();
         self.sim.allowed_stops.retain(|pod| self.sim.pods.contains_key(pod));
+        self.reached.extend(self.sim.cases());
 
         // As in one reconcile, a step that the API server rejects is set aside, and another is planned.
         let mut failures = Failures::default();
@@ -183,6 +202,7 @@ impl Sequence {
             member.absence = self.absent_since.get(&member.name).map(|since| self.now - *since);
             if let Some((pod, process)) = member.pod.as_mut().zip(self.sim.pods.get(&member.name)) {
                 pod.age = TURN * u32::try_from(self.sim.turns - process.created).expect("it is small");
+                pod.ready_for = TURN * process.ready_turns;
             }
         }
         self.timers.update(&mut world, self.now);
@@ -267,11 +287,11 @@ impl Sequence {
     }
 
     /// Does only what the status advises, until all members serve. Dead nodes stay dead.
-    fn recover(&mut self) {
+    pub(super) fn recover(mut self) -> Cases {
         for reading in 1.. {
             let status = self.turns(READING_TURNS);
             if self.sim.size > 0 && self.sim.is_as_wanted() && !status.condition("Degraded").holds {
-                return;
+                break;
             }
             if reading == READINGS {
                 self.fail("the advice does not lead to a serving cluster", &status);
@@ -281,6 +301,7 @@ impl Sequence {
             self.sim.follow(&status);
             self.invariants.user_acted();
         }
+        self.reached
     }
 
     pub(super) fn fail(&self, violation: &str, status: &Status) -> ! {

@@ -1,9 +1,10 @@
-//! The oracle for edits: etcd in a StatefulSet with the policy `Parallel` and rolling updates.
+//! The oracle for edits: etcd in a StatefulSet with the policy `Parallel`, rolling updates and `minReadySeconds: 60`.
 
 use super::flaws::{Flaw, Stage};
+use super::invariants::TRIAL_TURNS;
 
-/// For how many turns a new pod must exist before the next is replaced. The operator needs no fewer.
-const PACE_TURNS: u64 = 4;
+/// For how many turns a pod must be ready before the next is replaced, which includes the steps of the operator.
+const PACE_TURNS: u32 = TRIAL_TURNS + 4;
 
 pub(super) struct StatefulSet {
     /// In the order in which they are updated.
@@ -14,6 +15,7 @@ struct Pod {
     name: String,
     settings: u32,
     age: u64,
+    ready_turns: u32,
     /// The number of turns until the kubelet restarts its crashed container.
     backoff: u64,
 }
@@ -22,7 +24,8 @@ impl StatefulSet {
     /// Returns one StatefulSet for each member that an update could begin with. Which of them keeps its quorum can be a
     /// matter of luck, so only what they all achieve is required of the operator.
     pub(super) fn in_each_order(names: &[String], settings: u32) -> Vec<Self> {
-        let pod = |name: &String| Pod { name: name.clone(), settings, age: PACE_TURNS, backoff: 0 };
+        let pod =
+            |name: &String| Pod { name: name.clone(), settings, age: 1, ready_turns: PACE_TURNS, backoff: 0 };
         let beginning_with = |first| names.iter().cycle().skip(first).take(names.len()).map(pod).collect();
 
         (0..names.len()).map(|first| Self { pods: beginning_with(first) }).collect()
@@ -45,10 +48,14 @@ impl StatefulSet {
 
         let has_quorum = self.has_quorum(flaws);
         for pod in &mut self.pods {
+            pod.ready_turns = if has_quorum && pod.is_up(flaws) { pod.ready_turns + 1 } else { 0 };
+        }
+
+        for pod in &mut self.pods {
             if pod.settings != spec {
-                *pod = Pod { name: pod.name.clone(), settings: spec, age: 0, backoff: 0 };
+                *pod = Pod { name: pod.name.clone(), settings: spec, age: 0, ready_turns: 0, backoff: 0 };
             }
-            if !has_quorum || !pod.is_up(flaws) || pod.age < PACE_TURNS {
+            if pod.ready_turns < PACE_TURNS {
                 return;
             }
         }

@@ -1986,7 +1986,7 @@ spec:
                   `Hibernated`, `NotServing` (a quorum runs, but refuses requests), `NoQuorum` (the quorum may return),
                   `QuorumLost` (too many members lost their data) or `DataLost`.
                   `Progressing` is true with the reason `Starting`, `Growing`, `Shrinking`, `Replacing`, `Rolling`, `Upgrading`,
-                  `Restoring`, `Recovering`, `Adopting`, `Expanding` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
+                  `Restoring`, `Recovering`, `Adopting`, `Expanding`, `Waiting` or `Blocked`, and false with `Settled`, `Paused` or `Hibernated`.
                   `Degraded` is true if a member, a volume or a Secret has a problem, with a reason such as `ImageMissing`,
                   `Unschedulable`, `OutOfMemory`, `DiskFull`, `VolumeLost`, `Crashing`, `NodeLost`, `QuotaExceeded`,
                   `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`, `MembersUnreachable`, `HealthCheckFailed`, `Unreadable`,
@@ -2052,13 +2052,17 @@ spec:
                   pending:
                     description: Whether its pod is still to be replaced. Other members' new pods get the settings with which they last served.
                     type: boolean
+                  trial:
+                    description: Whether the member is trying new settings. Until it has been ready for 60 seconds, other voters keep theirs.
+                    nullable: true
+                    type: boolean
                 required:
                 - member
                 - pending
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               lastSettings:
-                description: The last settings with which a member served, as JSON. New members start with these settings.
+                description: The last settings with which a member served, as JSON. A voter with no record of its own restarts with these.
                 nullable: true
                 type: string
               leader:
