@@ -45,7 +45,7 @@ pub enum RequestError {
     #[error("internal error in the backup: {0}")]
     Panic(#[from] JoinError),
 
-    // Marks. The Kubernetes operator matches the words "nobody knows" and " already".
+    // Marks. The Kubernetes operator matches two of these: see `operator/src/member_texts.rs`.
     #[error(
         "{0:?}: a mark name must consist of 1 to 100 letters, digits, dots, dashes and underscores, and must not start with a dot"
     )]
