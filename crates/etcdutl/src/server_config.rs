@@ -9,6 +9,13 @@ use crate::failure::Failure;
 
 /// Returns the settings in `bytes`. Errors name the file `path`.
 pub fn parse(path: &str, bytes: &[u8]) -> Result<Config, Failure> {
+    let mut config = parse_as_written(path, bytes)?;
+    startup::resolve_default_host(&mut config, startup::default_host());
+    Ok(config)
+}
+
+/// Like [`parse`], but without the defaults that depend on the member's name and machine.
+pub fn parse_as_written(path: &str, bytes: &[u8]) -> Result<Config, Failure> {
     let words = [format!("--config-file={path}")];
     let Outcome::Start(loaded) = config::load(&words, &[], &|_: &Path| Ok(bytes.to_vec())) else {
         unreachable!("the only flag is valid")
@@ -16,10 +23,20 @@ pub fn parse(path: &str, bytes: &[u8]) -> Result<Config, Failure> {
     if let Some(failure) = loaded.failure {
         return Err(Failure::error(format!("a member would not start with {path}: {failure}")));
     }
+    Ok(loaded.config)
+}
 
-    let mut config = loaded.config;
-    startup::resolve_default_host(&mut config, startup::default_host());
-    Ok(config)
+/// Returns the key with which the member finds its peers in place of `initial-cluster`.
+pub fn discovery_key(config: &Config) -> Option<&'static str> {
+    if !config.join.is_empty() {
+        Some("join")
+    } else if !config.discovery_srv.is_empty() {
+        Some("discovery-srv")
+    } else if !config.discovery.endpoints.is_empty() {
+        Some("discovery-config")
+    } else {
+        None
+    }
 }
 
 /// Formats the setting with this flag name.

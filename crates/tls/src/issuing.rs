@@ -4,7 +4,8 @@
 //! key identifier are rebuilt from its name and key.
 //!
 //! A serial number is 17 bytes, of which 16 are random. A renewal keeps those, and counts itself in two further bytes.
-//! So a certificate names all its predecessors, which share its key and must be revoked with it.
+//! The count cycles through [`RENEWAL_CYCLE`] values. So any copy of a certificate, however old, names all certificates
+//! with its key, which must be revoked together.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +22,7 @@ use crate::ca::Issued;
 use crate::certificate::Certificate;
 use crate::files::FileError;
 use crate::pair::{self, read_chain};
-use crate::revocation::load_list;
+use crate::revocation::{for_each_list, load_list};
 use crate::verify::{Purpose, VerifyError, verify};
 use crate::{CertificateInfo, CipherSuites, crypto, negotiation};
 
@@ -30,6 +31,8 @@ pub use crate::pair::Pem;
 /// Certificates are backdated by this much to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(3600);
 const FIRST_SERIAL_BYTES: usize = 17;
+/// A revocation lists this many serial numbers, of 38 bytes each. Upstream etcd parses the list for each connection.
+const RENEWAL_CYCLE: u16 = 256;
 
 /// Serial numbers, big-endian and without leading zeros.
 pub type Serials = BTreeSet<Vec<u8>>;
@@ -124,6 +127,11 @@ impl Signer {
         &self.certificate.der
     }
 
+    /// Returns the name that [`ca`] was given.
+    pub fn common_name(&self) -> &str {
+        &self.certificate.common_name
+    }
+
     pub fn expiry(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.certificate.not_after.try_into().unwrap_or_default())
     }
@@ -189,28 +197,29 @@ impl Signer {
         Ok(signed.pem())
     }
 
-    /// Returns the serial numbers of a certificate from this CA, and of all those from which it was renewed.
+    /// Returns the serial numbers of a certificate from this CA, and of all its earlier and later renewals.
     pub fn serials(&self, certificate: Pem<'_>) -> Result<Serials, Error> {
         let serial = self.own_certificate(certificate)?.serial;
         let (first, renewals) = split_serial(&serial);
 
-        let renewed = (1..=renewals).map(|count| [first, &count.to_be_bytes()].concat());
+        let last = renewals.saturating_add(RENEWAL_CYCLE);
+        let renewed = (1..=last).map(|count| [first, &count.to_be_bytes()].concat());
         Ok(renewed.chain([first.to_vec(), serial.clone()]).collect())
     }
 
     /// Returns a revocation list in DER, the only encoding that etcd reads. No update is due before the CA expires.
     pub fn revocation_list(&self, serials: &Serials, now: SystemTime) -> Result<Vec<u8>, Error> {
+        let micros = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let revoked = |serial: &Vec<u8>| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
-            revocation_time: now.into(),
+            revocation_time: (now - BACKDATED).into(),
             reason_code: None,
             invalidity_date: None,
         };
         let list = CertificateRevocationListParams {
             this_update: (now - BACKDATED).into(),
             next_update: self.expiry().max(now).into(),
-            // The lists of a CA only grow.
-            crl_number: SerialNumber::from(serials.len() as u64 + 1),
+            crl_number: SerialNumber::from(u64::try_from(micros).unwrap_or(u64::MAX)),
             issuing_distribution_point: None,
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
@@ -261,6 +270,17 @@ pub fn revoked_serials(path: &str) -> Result<Serials, Error> {
     Ok(load_list(path).map_err(Error::File)?.into_iter().collect())
 }
 
+/// Reads the common names of the CAs that have issued the revocation lists in a file.
+pub fn list_issuers(path: &str) -> Result<Vec<String>, Error> {
+    let mut issuers = Vec::new();
+    for_each_list(path, |list| {
+        let names = list.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
+        issuers.extend(names.map(str::to_owned));
+    })
+    .map_err(Error::File)?;
+    Ok(issuers)
+}
+
 fn first_serial() -> Result<[u8; FIRST_SERIAL_BYTES], rcgen::Error> {
     let mut serial = [1; FIRST_SERIAL_BYTES];
     aws_lc_rs::rand::fill(&mut serial[1..]).map_err(|_| rcgen::Error::RingUnspecified)?;
@@ -270,11 +290,12 @@ fn first_serial() -> Result<[u8; FIRST_SERIAL_BYTES], rcgen::Error> {
 /// Returns `None` if the renewals can no longer be counted, or the serial number is not from this module.
 fn next_serial(serial: &[u8]) -> Option<Vec<u8>> {
     let (first, renewals) = split_serial(serial);
-    let count = renewals.checked_add(1)?;
+    let ends_cycle = renewals > 0 && renewals.is_multiple_of(RENEWAL_CYCLE);
+    let count = if ends_cycle { renewals - RENEWAL_CYCLE + 1 } else { renewals.checked_add(1)? };
     (first.len() == FIRST_SERIAL_BYTES).then(|| [first, &count.to_be_bytes()].concat())
 }
 
-/// Returns the serial number before any renewal, and the number of renewals.
+/// Returns the serial number before any renewal, and the count of renewals. Release 0.8.0 counted beyond the cycle.
 fn split_serial(serial: &[u8]) -> (&[u8], u16) {
     match serial.split_last_chunk() {
         Some((first, count)) if first.len() == FIRST_SERIAL_BYTES => (first, u16::from_be_bytes(*count)),
@@ -330,4 +351,62 @@ fn leaf_params(subject: &Subject) -> Result<CertificateParams, rcgen::Error> {
         });
     }
     Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
+
+    use super::*;
+
+    const DAY: Duration = Duration::from_hours(24);
+
+    fn pem(text: &str) -> Pem<'_> {
+        Pem { name: "file", bytes: text.as_bytes() }
+    }
+
+    fn signer() -> Signer {
+        let ca = ca("ca", SystemTime::now(), DAY).unwrap();
+        Signer::new(pem(&ca.cert), pem(&ca.key)).unwrap()
+    }
+
+    #[test]
+    fn a_certificate_names_all_its_earlier_and_later_renewals() {
+        let signer = signer();
+        let key = KeyPair::generate().unwrap();
+        let first = first_serial().unwrap();
+        let subject = Subject { common_name: Some("app".to_owned()), ..Subject::default() };
+
+        for count in [&[][..], &1_u16.to_be_bytes(), &256_u16.to_be_bytes(), &700_u16.to_be_bytes()] {
+            let mut serial = [&first[..], count].concat();
+            let mut issued = Serials::from([first.to_vec(), serial.clone()]);
+            let oldest = signer.sign(&subject, &key, &serial, SystemTime::now(), DAY).unwrap();
+            for _ in 0..1000 {
+                serial = next_serial(&serial).unwrap();
+                issued.insert(serial.clone());
+            }
+            let newest = signer.sign(&subject, &key, &serial, SystemTime::now(), DAY).unwrap();
+
+            for copy in [oldest, newest] {
+                assert!(signer.serials(pem(&copy.pem())).unwrap().is_superset(&issued), "{count:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_list_has_backdated_entries_and_a_higher_number_than_earlier_lists() {
+        let signer = signer();
+        let now = SystemTime::now();
+        let serials = Serials::from([vec![1]]);
+        let mut numbers = Vec::new();
+
+        for time in [now, now + Duration::from_millis(1), now + DAY] {
+            let der = signer.revocation_list(&serials, time).unwrap();
+            let (_, list) = CertificateRevocationList::from_der(&der).unwrap();
+
+            assert_eq!(list.iter_revoked_certificates().next().unwrap().revocation_date, list.last_update());
+            numbers.push(list.crl_number().unwrap().clone());
+        }
+        assert!(numbers.is_sorted_by(|earlier, later| earlier < later), "{numbers:?}");
+    }
 }

@@ -85,15 +85,25 @@ impl Ca {
         })
     }
 
-    /// Returns the serial numbers of the certificate at `path` and of its predecessors.
+    /// Returns the serial numbers of the certificate at `path` and of all its renewals.
     pub fn serials(&self, path: &Path) -> Result<Serials, Failure> {
         let bytes = std::fs::read(path).map_err(refused("open", path))?;
         self.signer.serials(Pem { name: &word(path), bytes: &bytes }).map_err(Failure::error)
     }
 
+    pub fn name(&self) -> &str {
+        self.signer.common_name()
+    }
+
     pub fn revocation_list(&self, serials: &Serials) -> Result<Vec<u8>, Failure> {
         self.signer.revocation_list(serials, SystemTime::now()).map_err(Failure::error)
     }
+}
+
+/// Returns whether `cert create` gives such a name to a CA for clients.
+pub fn is_generated_name(name: &str) -> bool {
+    let random = name.strip_prefix("etcd-").and_then(|rest| rest.strip_suffix("-ca"));
+    random.is_some_and(|random| random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Encodes a certificate again, because the CA's own file may also hold its key, or have an encoding that etcd rejects.

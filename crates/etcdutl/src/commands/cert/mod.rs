@@ -142,8 +142,14 @@ fn rewrite_member(
     let file = folder.join(CONFIG_FILE);
     let path = file.display().to_string();
     let old = std::fs::read_to_string(&file).map_err(refused("read", &file))?;
-    let changes = cluster.changes(member, &server_config::parse(&path, old.as_bytes())?);
-    let new = rewrite::with_settings(&path, &old, &changes)?;
+    let old_config = server_config::parse(&path, old.as_bytes())?;
+    if let Some(key) = server_config::discovery_key(&old_config) {
+        return Err(Failure::error(format!(
+            "remove {key} from {path}, and run this command again. It sets initial-cluster, and a member does not \
+             start with both"
+        )));
+    }
+    let new = rewrite::with_settings(&path, &old, &cluster.changes(member, &old_config))?;
 
     let config = server_config::parse(&path, new.as_bytes())?;
     let mut text = format!(

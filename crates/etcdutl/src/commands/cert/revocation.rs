@@ -1,10 +1,16 @@
 //! Revokes client certificates. The folder of the CAs and that of each member have the same revocation list.
+//!
+//! A revocation is refused during a rotation of the CA, when a client has a second certificate that its folder does not
+//! show. A rotation is visible from its second step, which adds a CA to the members' `ca.crt`, to its last one, which
+//! replaces their lists after the restarts.
 
 use std::path::{Path, PathBuf};
 
+use gotext::quote;
 use tls::issuing::{self, Serials};
+use tls::{CertificateInfo, expiry};
 
-use super::ca::{CLIENT_CA, Ca};
+use super::ca::{CLIENT_CA, Ca, is_generated_name};
 use super::folders::{self, ADMIN, CA};
 use super::members::{CONFIG_FILE, revocation_setting};
 use super::{directory, word};
@@ -28,22 +34,69 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
     }
 
     let mut serials = revoked(&dir)?;
+    let members = member_folders(&dir)?;
+    let other_cas = other_cas(&members, &clients)?;
+    if let Some((file, _)) = other_cas.iter().find(|(_, name)| is_generated_name(name)) {
+        return Err(Failure::error(format!(
+            "{} shows that a rotation of the CA is not finished, so the members may also accept this client's \
+             certificate from the other CA. Nothing was revoked. Finish the rotation, including the restarts and the \
+             new {LIST_FILE}, and run this command again. If that member has been removed, move its folder away instead",
+            word(file)
+        )));
+    }
+
     serials.extend(clients.serials(&certificate)?);
     let list = clients.revocation_list(&serials)?;
 
-    let members = member_folders(&dir)?;
     let mut text = format!(
-        "Revoked {}. {}\nInstall these lists on their members:\n",
+        "Revoked {} and all its renewals. {}\nInstall these lists on their members:\n",
         word(&certificate),
         reissue_advice(&dir, &certificate)
     );
     text.extend(members.iter().map(|member| format!("  {}\n", word(&member.join(LIST_FILE)))));
     text += "A member then refuses new connections with that certificate. Open connections continue.\n";
     text.extend(members.iter().filter_map(|member| warn_if_unused(member)));
+    for (file, name) in other_cas {
+        text +=
+            &format!("Warning: certificates from the CA {} in {} stay valid.\n", quote(name), word(&file));
+    }
+    for other in same_user(&dir, &certificate)? {
+        if clients.serials(&other).is_ok_and(|own| own.is_disjoint(&serials)) {
+            text += &format!("Warning: {} is for the same user, and is not revoked.\n", word(&other));
+        }
+    }
 
     let files: Vec<_> = list_files(&dir)?.into_iter().map(|path| (path, list.clone())).collect();
     folders::replace(&files)?;
     Ok(text)
+}
+
+/// Returns each CA other than `own` that a member trusts or has a revocation list from, with the file that names it.
+fn other_cas(members: &[PathBuf], own: &Ca) -> Result<Vec<(PathBuf, String)>, Failure> {
+    let mut found = Vec::new();
+    for member in members {
+        let file = member.join(format!("{CLIENT_CA}.crt"));
+        let trusted = expiry::of_cas(&file.to_string_lossy(), "").map_err(Failure::error)?;
+        found.extend(trusted.into_iter().map(|ca| (file.clone(), ca.subject)));
+
+        let file = member.join(LIST_FILE);
+        if file.exists() {
+            let issuers = issuing::list_issuers(&file.to_string_lossy()).map_err(Failure::error)?;
+            found.extend(issuers.into_iter().map(|issuer| (file.clone(), issuer)));
+        }
+    }
+
+    found.retain(|(_, name)| name != own.name());
+    Ok(found)
+}
+
+/// Returns the client certificates in `dir` that have the same name as `certificate`.
+fn same_user(dir: &Path, certificate: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let name = |path: &Path| CertificateInfo::of_file(&path.to_string_lossy()).ok().map(|info| info.title);
+    let user = name(certificate);
+
+    let all = folders::certificates(dir, &[])?.into_iter();
+    Ok(all.filter(|path| path.ends_with("client.crt") && name(path) == user).collect())
 }
 
 /// Says how to replace a revoked certificate. The administrator's folder stays in place, because it holds `etcdctl.env`.

@@ -71,8 +71,9 @@ pub const COMMAND: CommandSpec<Run> = CommandSpec::group(
             .offers(Arguments::Files)
             .exactly(2)
             .long(
-                "Revokes the certificate in a client's folder, and those from which it was renewed. The revocation list\n\
-                 ca.crl is written to the folder of each member, and applies to new connections once it is installed.\n",
+                "Revokes the certificate in a client's folder, with its earlier and later renewals. The revocation list\n\
+                 ca.crl is written to the folder of each member, and applies to new connections once it is installed.\n\
+                 The command fails during a rotation of the CA.\n",
             ),
     ],
 )

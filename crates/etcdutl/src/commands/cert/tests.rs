@@ -274,7 +274,7 @@ fn a_revocation_covers_earlier_certificates_and_survives_later_commands() {
     }
 
     assert!(!cert("revoke", dir, &["app"]).unwrap().contains("Warning"));
-    assert_eq!(issued.len(), 4);
+    assert_eq!(issued.len(), 4 + 256);
     assert_eq!([listed(dir, "m1"), listed(dir, "m2")], [issued.clone(), issued.clone()]);
 
     fs::remove_file(dir.join("ca/ca.crl")).unwrap();
@@ -325,7 +325,7 @@ fn a_rewritten_folder_gets_the_revocations_that_it_has_missed() {
     for member in ["m1", "m2"] {
         cert("add-member", dir, &[member, CLUSTER]).unwrap();
 
-        assert_eq!(listed(dir, member).len(), 1, "{member}");
+        assert_eq!(listed(dir, member).len(), 1 + 256, "{member}");
     }
 }
 
@@ -344,11 +344,88 @@ fn a_revocation_and_a_later_rewrite_say_what_a_folder_without_a_list_needs() {
     fs::remove_file(dir.path().join("m2").join(LIST_FILE)).unwrap();
 
     let revocation = cert("revoke", dir.path(), &[ADMIN]).unwrap();
-    assert_eq!(listed(dir.path(), "m2").len(), 1);
+    assert_eq!(listed(dir.path(), "m2").len(), 1 + 256);
 
     for text in [revocation, rewrite("m2")] {
         assert_eq!(text.matches("Warning").count(), 1, "{text}");
         assert!(text.contains("m2/etcd.conf.yml") && text.contains(&setting), "{text}");
     }
     assert!(!rewrite("m1").contains("Warning"), "its file names the list");
+}
+
+#[test]
+fn a_revocation_from_an_old_copy_of_the_folder_covers_later_renewals() {
+    for renewals in [1, 3] {
+        let dir = created(&[]);
+        let certificate = dir.path().join("admin/client.crt");
+        let old_copy = fs::read(&certificate).unwrap();
+        for _ in 0..renewals {
+            cert("renew", dir.path(), &[ADMIN]).unwrap();
+        }
+        let installed = fs::read(&certificate).unwrap();
+
+        fs::write(&certificate, old_copy).unwrap();
+        cert("revoke", dir.path(), &[ADMIN]).unwrap();
+
+        let serial = |serial: &Vec<u8>| serial.ends_with(&[0, renewals]) && serial.len() == 19;
+        assert!(listed(dir.path(), "m1").iter().any(serial));
+        fs::write(&certificate, installed).unwrap();
+        check_refused("renew", dir.path(), &[ADMIN], "is revoked");
+    }
+}
+
+#[test]
+fn a_revocation_is_refused_until_a_rotation_is_finished() {
+    let dir = created(&[]);
+    let new = created(&[]);
+    let run = |script: &str| {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-ec", script]).current_dir(dir.path()).env("new", new.path());
+        assert!(shell.status().unwrap().success(), "{script}");
+    };
+
+    for (step, evidence) in [
+        ("cat $new/ca/ca.crt >> m2/ca.crt", "m2/ca.crt"),
+        ("cp $new/ca/* ca; cp $new/admin/client.* admin", "m1/ca.crt"),
+        ("cp ca/ca.crt m1; cp ca/ca.crt m2", "m1/ca.crl"),
+        ("cp ca/ca.crl m1", "m2/ca.crl"),
+    ] {
+        run(step);
+        check_refused("revoke", dir.path(), &[ADMIN], &format!("{evidence} shows that a rotation"));
+    }
+
+    run("cp ca/ca.crl m2");
+    assert!(!cert("revoke", dir.path(), &[ADMIN]).unwrap().contains("Warning"));
+}
+
+#[test]
+fn a_revocation_names_the_certificates_that_stay_valid() {
+    let dir = created(&[]);
+    cert("add-client", dir.path(), &["root"]).unwrap();
+    let company = tls::issuing::ca("company", SystemTime::now(), Duration::from_hours(24)).unwrap();
+    let trusted = dir.path().join("m1/ca.crt");
+    fs::write(&trusted, fs::read_to_string(&trusted).unwrap() + &company.cert).unwrap();
+
+    let text = cert("revoke", dir.path(), &[ADMIN]).unwrap();
+    assert!(
+        text.contains("root/client.crt is for the same user") && text.contains("CA \"company\""),
+        "{text}"
+    );
+
+    let text = cert("revoke", dir.path(), &["root"]).unwrap();
+    assert!(!text.contains("same user"), "{text}");
+}
+
+#[test]
+fn a_folder_that_finds_its_peers_without_a_list_is_not_rewritten() {
+    let dir = created(&[]);
+    for (key, value) in [
+        ("join", "https://a:2379"),
+        ("discovery-srv", "example.com"),
+        ("discovery-config", "{token: t, client: {endpoints: [a]}}"),
+    ] {
+        fs::write(dir.path().join("m1").join(CONFIG_FILE), format!("name: m1\n{key}: {value}\n")).unwrap();
+
+        check_refused("add-member", dir.path(), &["m1", CLUSTER], &format!("remove {key} from"));
+    }
 }
