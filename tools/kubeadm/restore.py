@@ -29,8 +29,9 @@ def restore_command(cluster: Cluster, node: Node, point: int) -> str:
         "2026-12-20T09:42:07Z": time.strftime("%FT%TZ", time.gmtime(point)),
     }
     members = ",".join(f"{each.name}=https://{each.address}:2380" for each in cluster.nodes)
+    values["m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380"] = members
     values["--config-file /etc/etcd/etcd.conf.yml"] = (
-        f"{cluster.page.inline(SECTION, '--data-dir /var/lib/etcd/restored')} --initial-cluster {members} "
+        f"{cluster.page.inline(SECTION, '--data-dir /var/lib/etcd/restored')} "
         f"--name {node.name} --initial-advertise-peer-urls https://{node.address}:2380"
     )
 

@@ -5,6 +5,7 @@
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use backup::claim::is_any_shipped;
 use backup::joining::Beginning;
@@ -26,7 +27,7 @@ use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
-use crate::commands::restore::{Material, Restore, config_file, next_step, requested_bump};
+use crate::commands::restore::{FileList, Material, Restore, config_file, next_step, requested_bump};
 use crate::failure::Failure;
 use crate::files;
 use crate::log;
@@ -41,14 +42,16 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
         let flags = &invocation.flags;
         let wanted = Wanted::from_flags(flags)?;
         let file = flags.is_given("snapshot-file").then(|| SnapshotFile::prepare(flags)).transpose()?;
+        let mut file_list = None;
         if flags.bool("dry-run") && flags.is_given("config-file") {
             let resolved = config_file::resolve(flags, &*files::disk(), config_file::Origin::DryRun)?;
-            Restore::from_flags(invocation.arg_text(0), &resolved)?;
+            Restore::from_flags(invocation.arg_text(0), &resolved.flags)?;
+            file_list = resolved.file_list;
         }
 
         let choice = block_on(wanted.choose(open_with_key(&invocation.arg_text(0), flags)?))?;
         match file {
-            _ if flags.bool("dry-run") => dry_run(&choice, flags),
+            _ if flags.bool("dry-run") => dry_run(&choice, flags, file_list.as_ref()),
             Some(file) => file.write(&choice, revision_bump(&choice.archive.catalog, flags)?),
             None => make_member(&choice, flags),
         }
@@ -57,14 +60,22 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 
 /// Runs `--dry-run`. It restores into a temporary directory, because only a real restore yields the exact revision and
 /// the number of keys.
-fn dry_run(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
+fn dry_run(choice: &Choice, flags: &Flags, file_list: Option<&FileList>) -> Result<Report, Refusal> {
     let (plan, parent) = (&choice.plan, flags.text("scratch-dir"));
     let outcome = match files::scratch(&parent) {
         Ok(scratch) => match rebuild(choice, &scratch.disk, &scratch.dir.join("db")) {
             Err(refusal) if refusal.reason == Reason::CannotDecrypt && flags.text("identity").is_empty() => {
                 Outcome::estimate(choice, "pass --identity to count them")
             }
-            rebuilt => rebuilt?,
+            rebuilt => {
+                let outcome = rebuilt?;
+                if let Some(list) = file_list {
+                    let db =
+                        files::open_to_read(scratch.disk.clone(), &scratch.dir.join("db"), Duration::ZERO)?;
+                    list.check(&db.read())?;
+                }
+                outcome
+            }
         },
         Err(_) if parent.is_empty() => {
             Outcome::estimate(choice, "pass a writable --scratch-dir to count them")
@@ -97,9 +108,11 @@ fn revision_bump(catalog: &Catalog, flags: &Flags) -> Result<u64, Failure> {
 
 fn make_member(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     let (store, catalog, plan) = (&choice.archive.store, &choice.archive.catalog, &choice.plan);
-    let flags = &config_file::resolve(flags, &*files::disk(), config_file::Origin::Archive)?;
+    let resolved = config_file::resolve(flags, &*files::disk(), config_file::Origin::Archive)?;
+    let flags = &resolved.flags;
     let raised_by = revision_bump(catalog, flags)?;
-    let member = Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by);
+    let member =
+        Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by).checking(resolved.file_list);
     let initial = InitialCluster::parse(&flags.text("initial-cluster")).map_err(Failure::from)?;
     let members = initial.members(&flags.text("initial-cluster-token")).map_err(Failure::from)?;
     if members.len() > 1 {

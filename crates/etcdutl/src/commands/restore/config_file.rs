@@ -9,6 +9,7 @@ use env::Disk;
 use gotext::shell_word;
 use membership::InitialCluster;
 
+use super::member_list::{FileList, announce};
 use super::staging::{is_vacant, with_suffix};
 use crate::failure::Failure;
 use crate::files::refused;
@@ -28,9 +29,17 @@ pub enum Origin {
     DryRun,
 }
 
-/// Returns the flags with the settings of `--config-file` filled in, and prints what the user must check.
-pub fn resolve(flags: &Flags, disk: &dyn Disk, origin: Origin) -> Result<Flags, Failure> {
-    let mut resolved = flags.clone();
+/// The flags of a restore, with the settings of `--config-file` filled in.
+#[derive(Debug)]
+pub struct Resolved {
+    pub flags: Flags,
+    /// The member list, if it is from the file. It must be checked against the backup.
+    pub file_list: Option<FileList>,
+}
+
+/// Reads any `--config-file`, and prints what the user must check.
+pub fn resolve(flags: &Flags, disk: &dyn Disk, origin: Origin) -> Result<Resolved, Failure> {
+    let mut resolved = Resolved { flags: flags.clone(), file_list: None };
     if !flags.is_given("config-file") {
         return Ok(resolved);
     }
@@ -44,17 +53,18 @@ pub fn resolve(flags: &Flags, disk: &dyn Disk, origin: Origin) -> Result<Flags, 
         check_directories(&config, disk)?;
     }
 
-    for name in FROM_FILE.into_iter().chain([MEMBERS]).filter(|name| !flags.is_given(name)) {
-        resolved.set(name, server_config::text(&config, name).as_bytes()).map_err(Failure::error)?;
+    for name in FROM_FILE {
+        resolved.flags.set(name, server_config::text(&config, name).as_bytes()).map_err(Failure::error)?;
     }
 
-    eprintln!("Members of the restored cluster: {}", InitialCluster::parse(&resolved.text(MEMBERS))?);
-    if !flags.is_given(MEMBERS) {
-        eprintln!(
-            "hint: this list is from {path}. If members were added, removed or moved since that was written, restore every \
-             member with the current list in --initial-cluster"
-        );
+    if flags.is_given(MEMBERS) {
+        announce(&InitialCluster::parse(&flags.text(MEMBERS))?);
+    } else {
+        let list = FileList::new(&server_config::parse_as_written(&path, &bytes)?, &config)?;
+        resolved.flags.set(MEMBERS, list.members.to_string().as_bytes()).map_err(Failure::error)?;
+        resolved.file_list = Some(list);
     }
+
     if origin == Origin::Snapshot && !config.backup.url.is_empty() {
         eprintln!(
             "hint: give backup-url in {path} a new path, because the restored cluster cannot continue the old archive"
@@ -145,7 +155,9 @@ mod tests {
         fs::write(&file, MEMBER.to_owned() + &settings.replace("DIR", dir.to_str().unwrap())).unwrap();
 
         let given = flags(&[&["--config-file", file.to_str().unwrap()], words].concat());
-        resolve(&given, &*files::disk(), Origin::Snapshot).map_err(|failure| failure.text.unwrap())
+        resolve(&given, &*files::disk(), Origin::Snapshot)
+            .map(|resolved| resolved.flags)
+            .map_err(|failure| failure.text.unwrap())
     }
 
     #[test]
@@ -179,6 +191,28 @@ mod tests {
             let error = resolved(dir.path(), settings, words).unwrap_err();
             assert!(error.contains(expected), "{settings} {words:?}: {error}");
         }
+    }
+
+    #[test]
+    fn a_list_that_the_backup_contradicts_leaves_no_data_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        fs::write(path("s.db"), crate::test_files::snapshot()).unwrap();
+        fs::write(path("f"), format!("data-dir: {}\njoin: http://127.0.0.1:1", path("d"))).unwrap();
+        let restore = |more: &[&str]| {
+            let given = flags(&[&["--config-file", &path("f"), NEW_TOKEN], more].concat());
+            let Resolved { flags, file_list } = resolve(&given, &*files::disk(), Origin::Snapshot).unwrap();
+            super::super::Restore::from_flags(path("s.db"), &flags)
+                .unwrap()
+                .checking(file_list)
+                .run(files::disk())
+        };
+
+        let error = restore(&[]).unwrap_err().text.unwrap();
+        assert!(error.contains("--initial-cluster ") && error.contains("=http://"), "{error}");
+        assert!(!dir.path().join("d").exists());
+
+        restore(&["--initial-cluster=default=http://localhost:2380"]).unwrap();
     }
 
     #[test]

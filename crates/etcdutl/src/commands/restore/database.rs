@@ -35,6 +35,10 @@ impl Restore {
             );
         }
 
+        if let Some(list) = &self.file_list {
+            list.check(&db.read())?;
+        }
+
         let mut latest = latest_revision(&db.read()).map_err(|failure| self.with_source_name(failure))?;
         warn_if_newer(&db.read())?;
         let mut tx = db.write()?;

@@ -8,6 +8,7 @@
 
 pub mod config_file;
 mod database;
+mod member_list;
 mod source;
 mod staging;
 
@@ -26,6 +27,7 @@ use types::{ConfState, Entry, EntryKind, HardState, LogPosition, MemberId, Snaps
 use wal::Wal;
 
 pub use self::database::{bump, cluster_version};
+pub use self::member_list::FileList;
 use self::source::Source;
 pub use self::staging::with_suffix;
 use self::staging::{Staging, make_dir};
@@ -52,8 +54,8 @@ pub fn on_disk<R>(invocation: &Invocation<R>, disk: Arc<dyn Disk>) -> Result<Pat
     let [file] = &invocation.args[..] else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
-    let flags = config_file::resolve(&invocation.flags, &*disk, config_file::Origin::Snapshot)?;
-    let restore = Restore::from_flags(cli::text::lossy(file), &flags)?;
+    let resolved = config_file::resolve(&invocation.flags, &*disk, config_file::Origin::Snapshot)?;
+    let restore = Restore::from_flags(cli::text::lossy(file), &resolved.flags)?.checking(resolved.file_list);
     restore.run(disk)?;
     Ok(restore.files.data_dir)
 }
@@ -98,6 +100,8 @@ pub struct Restore {
     name: String,
     files: MemberFiles,
     members: Vec<Member>,
+    /// The origin of `members`, if that is a configuration file.
+    file_list: Option<FileList>,
     skip_hash_check: bool,
     map_bytes: u64,
     bump_revision: u64,
@@ -123,6 +127,7 @@ impl Restore {
         Ok(Self {
             file: file.into(),
             members: initial.members(&flags.text("initial-cluster-token"))?,
+            file_list: None,
             files: MemberFiles::new(&data_dir, &flags.text("wal-dir")),
             name,
             skip_hash_check: flags.bool("skip-hash-check"),
@@ -153,7 +158,16 @@ impl Restore {
             return Err(Failure::arguments("--name must not contain a comma or an equals sign"));
         }
         let name = name.to_owned();
-        Ok(Self { file, name, files, members, skip_hash_check: true, map_bytes: 0, bump_revision: 0 })
+        Ok(Self {
+            file,
+            name,
+            files,
+            members,
+            file_list: None,
+            skip_hash_check: true,
+            map_bytes: 0,
+            bump_revision: 0,
+        })
     }
 
     fn run(&self, disk: Arc<dyn Disk>) -> Result<(), Failure> {
@@ -164,6 +178,12 @@ impl Restore {
     #[must_use]
     pub fn bumped_by(self, revisions: u64) -> Self {
         Self { bump_revision: revisions, ..self }
+    }
+
+    /// Makes the restore fail unless the members in the backup confirm this list.
+    #[must_use]
+    pub fn checking(self, file_list: Option<FileList>) -> Self {
+        Self { file_list, ..self }
     }
 
     /// Returns the data directory that the restore creates.
