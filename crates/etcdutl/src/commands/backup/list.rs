@@ -76,7 +76,7 @@ impl Listing {
         let origin = match timelines.parent(timeline) {
             Some(parent) => format!("timeline {}, revision {}", parent.line, parent.revision),
             None if timeline == 1 => "first start".to_owned(),
-            None => "empty start or snapshot".to_owned(),
+            None => "empty start, snapshot or older data".to_owned(),
         };
         origin + if timelines.check(timeline).is_some() { " (NOT ACCEPTED)" } else { "" }
     }
