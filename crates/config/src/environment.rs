@@ -171,6 +171,7 @@ fn apply_variable(
         setting.set(config, value)?;
         read.given.insert(name);
     } else if let Some(removed) = removed::find(name) {
+        removed.note_value(value, config);
         match removed.check(value) {
             Err(reason) if !removed.changes_the_role() => {
                 read.notices.push(removed::ignored(&variable_name(name), reason));
@@ -178,6 +179,7 @@ fn apply_variable(
             }
             result => {
                 result?;
+                read.given.insert(name);
                 read.removed.push((removed, value.to_owned()));
             }
         }

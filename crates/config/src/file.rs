@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use gotext::{GoDuration, quote};
+use types::CompatVersion;
 
 use super::Config;
 use super::load::{Failure, Notice, with_advice};
@@ -42,6 +43,8 @@ const WITHOUT_EFFECT: &str = "discovery-fallback";
 const SUSPICIOUSLY_SHORT: GoDuration = GoDuration::from_millis(1);
 
 const BOOLEAN_FORM: &str = "true or false, without quotes";
+const INTEGER_FORM: &str = "an integer without quotes";
+const TEXT_FORM: &str = "one quoted string";
 
 /// Reads `bytes`, the content of the file `path`, into `config`, which must hold the defaults. Returns the warnings to
 /// log.
@@ -70,6 +73,7 @@ pub(super) fn read(path: &str, bytes: &[u8], config: &mut Config) -> Result<Vec<
         }
     }
     reader.apply_removed()?;
+    reader.note_missing_compaction_mode();
     let mut notices = reader.notices;
     if let Some(line) = document.ignored_from {
         notices.push(file.warn(line, "only the first document of the configuration file is read"));
@@ -184,6 +188,11 @@ impl<'r> Reader<'r> {
             self.config.given.insert(key.to_lowercase());
         }
         if node.value == Value::Null {
+            // etcd 3.6 panics on some experimental keys without a value.
+            let removed = removed::find(&path.to_lowercase());
+            if let Some(removed) = removed.filter(|removed| removed.name.starts_with("experimental-")) {
+                removed.note_removal(self.config);
+            }
             return Ok(());
         }
         if let Some(setting) = setting_at(&path) {
@@ -201,13 +210,11 @@ impl<'r> Reader<'r> {
         }
         match removed::find(&path.to_lowercase()) {
             Some(removed) => {
-                let form = match removed.successor() {
-                    Some(successor) => form_for_etcd(&successor.slot, &node.value),
-                    None if matches!(node.value, Value::Scalar(_, ScalarType::Bool(_))) => None,
-                    None => removed.is_bool.then_some(BOOLEAN_FORM),
-                };
-                self.note_form(removed.name, &path, form);
+                self.note_removed(removed, &path, node);
                 self.removed.push((removed, entry));
+            }
+            None if path == WITHOUT_EFFECT => {
+                self.note_form(WITHOUT_EFFECT, &path, (!is_text(&node.value)).then_some(TEXT_FORM));
             }
             None => self.warn_unknown_key(block, entry),
         }
@@ -216,8 +223,38 @@ impl<'r> Reader<'r> {
 
     /// Records that etcd needs the value at `path` in another form.
     fn note_form(&mut self, setting: &'static str, path: &str, form: Option<&str>) {
-        let text = form.map(|form| format!("write {path} in the configuration file as {form}"));
+        let text = form.map(|form| form_advice(path, form));
         self.config.lenient_values.extend(text.map(|text| LenientValue::new(setting, text)));
+    }
+
+    /// Records what the releases that have a removed key need changed about its value.
+    fn note_removed(&mut self, removed: &Removed, path: &str, node: &Node) {
+        let value = &node.value;
+        let form = match removed.successor() {
+            Some(successor) => form_for_etcd(&successor.slot, value),
+            None if removed.is_bool => (!is_boolean(value)).then_some(BOOLEAN_FORM),
+            None if removed.is_integer() => (!is_integer(value)).then_some(INTEGER_FORM),
+            None => (!is_text(value)).then_some(TEXT_FORM),
+        };
+
+        if let Some(form) = form {
+            let lenient = LenientValue::of_removed(removed, form_advice(path, form), self.config);
+            self.config.lenient_values.extend(lenient);
+        } else if let (Value::Scalar(text, _), None) = (value, removed.successor())
+            && !removed.is_bool
+        {
+            removed.note_value(text, self.config);
+        }
+    }
+
+    /// In a file, etcd 3.5 has no default mode. It then exits if the retention has a unit, and otherwise never compacts.
+    fn note_missing_compaction_mode(&mut self) {
+        let compacts = !matches!(self.config.auto_compaction_retention.as_str(), "" | "0");
+        if compacts && !self.set.contains("auto-compaction-mode") {
+            let text = "add `auto-compaction-mode: periodic` to the configuration file".to_owned();
+            let missing = LenientValue::new("auto-compaction-mode", text);
+            self.config.lenient_values.push(missing.until(CompatVersion::V3_5));
+        }
     }
 
     /// Warns about an unknown key, unless it defines a YAML anchor or is an `x-` extension key.
@@ -297,7 +334,10 @@ impl<'r> Reader<'r> {
         for (removed, entry) in std::mem::take(&mut self.removed) {
             let Entry { line, node, .. } = entry;
             let used_as = match removed.successor() {
-                Some(successor) if self.set.contains(successor.name) => Ok(format!("--{}", successor.name)),
+                Some(successor) if self.set.contains(successor.name) => {
+                    self.config.lenient_values.push(LenientValue::superseded(removed, successor.name));
+                    Ok(format!("--{}", successor.name))
+                }
                 Some(successor) => self
                     .set(removed.name, successor, node)
                     .map(|()| format!("--{}", successor.name))
@@ -326,14 +366,11 @@ impl<'r> Reader<'r> {
 
 /// Returns how etcd needs a value to be written, unless it is written that way.
 fn form_for_etcd(slot: &Slot, value: &Value) -> Option<&'static str> {
-    let is_text = |value: &Value| matches!(value, Value::Scalar(_, ScalarType::Text) | Value::Null);
-    let is_integer = matches!(value, Value::Scalar(_, ScalarType::Integer(_)));
-
     let (fits, form) = match slot {
-        Slot::Bool(_) => (matches!(value, Value::Scalar(_, ScalarType::Bool(_))), BOOLEAN_FORM),
-        Slot::Duration(_) => (is_integer, "a number of nanoseconds"),
+        Slot::Bool(_) => (is_boolean(value), BOOLEAN_FORM),
+        Slot::Duration(_) => (is_integer(value), "a number of nanoseconds"),
         Slot::Uint(_) | Slot::Uint64(_) | Slot::Uint32(_) | Slot::Int(_) | Slot::Int64(_) => {
-            (is_integer, "an integer without quotes")
+            (is_integer(value), INTEGER_FORM)
         }
         Slot::List(_) | Slot::SortedList(_) => (
             matches!(value, Value::List(items) if items.iter().all(|item| is_text(&item.value))),
@@ -346,9 +383,25 @@ fn form_for_etcd(slot: &Slot, value: &Value) -> Option<&'static str> {
         | Slot::Choice(..)
         | Slot::Choices(..)
         | Slot::Gates(_)
-        | Slot::Compat(_) => (is_text(value), "one quoted string"),
+        | Slot::Compat(_) => (is_text(value), TEXT_FORM),
     };
     (!fits).then_some(form)
+}
+
+fn form_advice(path: &str, form: &str) -> String {
+    format!("write {path} in the configuration file as {form}")
+}
+
+fn is_text(value: &Value) -> bool {
+    matches!(value, Value::Scalar(_, ScalarType::Text) | Value::Null)
+}
+
+fn is_integer(value: &Value) -> bool {
+    matches!(value, Value::Scalar(_, ScalarType::Integer(_)))
+}
+
+fn is_boolean(value: &Value) -> bool {
+    matches!(value, Value::Scalar(_, ScalarType::Bool(_)))
 }
 
 fn mismatch(path: &str, expected_type: &str, value: &Value) -> String {

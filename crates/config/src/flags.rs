@@ -103,6 +103,7 @@ impl Known {
                     return Err("parse error".to_owned());
                 }
                 removed.check(value)?;
+                removed.note_value(value, config);
                 read.given.insert(removed.name);
                 read.removed.push((removed, value.to_owned()));
             }

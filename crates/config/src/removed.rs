@@ -8,11 +8,12 @@
 //! a file, where etcd ignores it, it is ignored with a warning. The exception is a value that asks for a different kind
 //! of process, such as the v2 proxy, which is always rejected.
 
-use gotext::{parse_bool, quote};
+use gotext::{parse_bool, parse_uint, quote};
 
 use super::Config;
 use super::gates::Gate;
 use super::load::Notice;
+use super::rollback::LenientValue;
 use super::table::{self, Setting};
 
 /// How a removed flag is handled.
@@ -183,6 +184,30 @@ impl Removed {
         matches!(self.handling, Handling::Role(..))
     }
 
+    /// Whether this is one of the timeouts of the v2 proxy, which etcd 3.5 parses even without that proxy.
+    pub fn is_integer(&self) -> bool {
+        self.name.starts_with("proxy-")
+    }
+
+    /// Records a value that retcd tolerates, if the releases that have this flag may refuse it.
+    pub fn note_value(&self, value: &str, config: &mut Config) {
+        let suits_etcd = match self.handling {
+            _ if self.is_bool => parse_bool(value).is_some(),
+            _ if self.is_integer() => parse_uint(value, 64).is_ok(),
+            Handling::Role(..) => value == "off",
+            _ => self.check(value).is_ok(),
+        };
+        if !suits_etcd {
+            self.note_removal(config);
+        }
+    }
+
+    /// Records that the releases that have this flag start only without it.
+    pub fn note_removal(&self, config: &mut Config) {
+        let value = LenientValue::of_removed(self, format!("remove the setting {}", self.name), config);
+        config.lenient_values.extend(value);
+    }
+
     /// Validates a value. The error contains only the reason, without the flag name.
     pub fn check(&self, value: &str) -> Result<(), String> {
         match &self.handling {
@@ -209,7 +234,9 @@ impl Removed {
     pub fn apply(&self, config: &mut Config, value: &str) -> Result<String, String> {
         match &self.handling {
             Handling::Becomes(name) => {
-                if let Some(setting) = table::flag(name).filter(|_| !config.is_given(name)) {
+                if config.is_given(name) {
+                    config.lenient_values.push(LenientValue::superseded(self, name));
+                } else if let Some(setting) = table::flag(name) {
                     setting.set(config, value)?;
                     config.given.insert((*name).to_owned());
                 }

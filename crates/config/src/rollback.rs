@@ -2,6 +2,10 @@
 //!
 //! etcd refuses to start with such a flag, and ignores such an environment variable or file key. Those need a
 //! change only if the release has the setting under another name.
+//!
+//! The tests `migration::rollback_settings` in `interop` start each release on what this module approves.
+
+use std::ops::RangeInclusive;
 
 use types::CompatVersion;
 
@@ -40,19 +44,37 @@ impl Change {
 #[doc(hidden)]
 pub struct LenientValue {
     change: Change,
-    /// The first release that refuses it.
-    since: CompatVersion,
+    /// The releases that refuse it.
+    releases: RangeInclusive<CompatVersion>,
 }
 
 impl LenientValue {
     pub(super) fn new(setting: &'static str, text: String) -> Self {
-        Self { change: Change { setting, text }, since: CompatVersion::V3_5 }
+        Self { change: Change { setting, text }, releases: CompatVersion::V3_5..=CompatVersion::V3_7 }
+    }
+
+    /// Describes a value that the releases after `last` accept.
+    pub(super) fn until(self, last: CompatVersion) -> Self {
+        Self { releases: *self.releases.start()..=last, ..self }
+    }
+
+    /// Describes a value of a removed setting, which matters only to the releases that still have that setting.
+    pub(super) fn of_removed(removed: &Removed, text: String, config: &Config) -> Option<Self> {
+        let mut releases = [CompatVersion::V3_6, CompatVersion::V3_5].into_iter();
+        let last = releases.find(|release| exists_in(*release, removed, config))?;
+        Some(Self::new(removed.name, text).until(last))
+    }
+
+    /// Describes a setting that is also given under its new name. Only etcd 3.6 has both names, and it refuses the pair.
+    pub(super) fn superseded(removed: &Removed, successor: &str) -> Self {
+        let text = format!("remove {}, because {successor} is set too", removed.name);
+        Self { releases: CompatVersion::V3_6..=CompatVersion::V3_6, ..Self::new(removed.name, text) }
     }
 
     /// Describes a former default of `setting`, which was found in the variable or key `place`.
     pub(super) fn old_default(setting: &'static str, place: &str) -> Self {
         let since = if setting == "logger" { CompatVersion::V3_5 } else { CompatVersion::V3_6 };
-        Self { since, ..Self::new(setting, format!("remove {place}")) }
+        Self { releases: since..=CompatVersion::V3_7, ..Self::new(setting, format!("remove {place}")) }
     }
 }
 
@@ -100,9 +122,14 @@ pub fn changes(config: &Config) -> Vec<Change> {
         }
     }
 
-    for removed in
-        REMOVED.iter().filter(|removed| is_given_directly(config, removed.name) && !exists(removed, config))
-    {
+    // etcd 3.6 refuses a former flag of a gate if `--feature-gates` mentions that gate, or one with a similar name.
+    let has_gates = config.compat_version == CompatVersion::V3_6 && config.is_given("feature-gates");
+    for removed in REMOVED.iter().filter(|removed| is_given_directly(config, removed.name)) {
+        let is_conflict = has_gates && matches!(removed.handling, Handling::Gate(_));
+        if exists(removed, config) && !is_conflict {
+            continue;
+        }
+
         let replacement = match removed.handling {
             Handling::Becomes(name) if is_3_5 && NEW_IN_3_6.contains(&name) => None,
             Handling::Becomes(name) => {
@@ -124,7 +151,17 @@ pub fn changes(config: &Config) -> Vec<Change> {
         changes.push(Change { setting: "v2-deprecation", text: "remove --v2-deprecation".to_owned() });
     }
 
-    let refused = config.lenient_values.iter().filter(|value| value.since <= config.compat_version);
+    if config.cipher_suites.iter().any(String::is_empty) {
+        let text = "remove the empty name from --cipher-suites, or the whole setting".to_owned();
+        changes.push(Change { setting: "cipher-suites", text });
+    }
+
+    if !is_3_5 && config.max_learners < 0 {
+        changes.push(Change { setting: "max-learners", text: "set --max-learners to 0".to_owned() });
+    }
+
+    let refused =
+        config.lenient_values.iter().filter(|value| value.releases.contains(&config.compat_version));
     changes.extend(refused.map(|value| value.change.clone()));
     changes
 }
@@ -148,6 +185,12 @@ fn gate_changes(config: &Config) -> Vec<Change> {
     }
 }
 
+/// Returns the flags that retcd accepts although they have no row in [`SETTINGS`], so that a test can try them on etcd.
+#[doc(hidden)]
+pub fn former_flags() -> impl Iterator<Item = &'static str> {
+    REMOVED.iter().map(|removed| removed.name).chain(super::flags::IGNORED)
+}
+
 fn former_names(name: &str) -> impl Iterator<Item = &'static Removed> {
     REMOVED.iter().filter(move |removed| matches!(removed.handling, Handling::Becomes(new) if new == name))
 }
@@ -160,9 +203,13 @@ fn is_given_directly(config: &Config, name: &str) -> bool {
 
 /// Returns whether the emulated release still has a setting that etcd 3.7 has removed.
 fn exists(removed: &Removed, config: &Config) -> bool {
+    exists_in(config.compat_version, removed, config)
+}
+
+fn exists_in(release: CompatVersion, removed: &Removed, config: &Config) -> bool {
     let name = removed.name;
     let is_file = !config.config_file.is_empty();
-    match (name, config.compat_version) {
+    match (name, release) {
         (_, CompatVersion::V3_7) => false,
         ("experimental-snapshot-catch-up-entries", _) => is_file,
         ("experimental-snapshot-catchup-entries", _) => !is_file,
@@ -210,6 +257,34 @@ mod tests {
             advice("--config-file=f --self-repair=off", &[], CompatVersion::V3_7),
             ["remove --self-repair"]
         );
+    }
+
+    #[test]
+    fn a_former_variable_must_change_only_for_the_releases_without_it() {
+        let variables = [("ETCD_EXPERIMENTAL_COMPACTION_BATCH_LIMIT", "5")];
+        let rename = "replace --experimental-compaction-batch-limit with --compaction-batch-limit";
+
+        assert_eq!(advice("", &variables, CompatVersion::V3_5), [""; 0]);
+        assert_eq!(advice("", &variables, CompatVersion::V3_7), [rename]);
+    }
+
+    #[test]
+    fn a_file_with_a_retention_needs_a_mode_for_etcd_3_5() {
+        for (file, count) in [
+            ("auto-compaction-retention: 1h", 1),
+            ("auto-compaction-retention: '1'", 1),
+            ("auto-compaction-retention: 5m\nauto-compaction-mode:", 1),
+            ("auto-compaction-retention: 1h\nauto-compaction-mode: periodic", 0),
+            ("auto-compaction-retention: '0'", 0),
+            // From etcd 3.5's sample file.
+            ("proxy: 'off'\nproxy-failure-wait: 5000\ndiscovery:\ndiscovery-proxy:\nenable-v2: true", 0),
+        ] {
+            let words = ["--config-file=f".to_owned()];
+            let Outcome::Start(loaded) = load(&words, &[], &|_| Ok(file.into())) else { panic!("{file}") };
+
+            assert_eq!(changes_for(&loaded.config, CompatVersion::V3_5).len(), count, "{file}");
+            assert!(changes_for(&loaded.config, CompatVersion::V3_6).is_empty(), "{file}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod data_directories;
 mod downgrade;
 mod downgrade_joins;
 mod preflight;
+mod rollback_settings;
 mod rolling;
 mod status;
 mod trial;
