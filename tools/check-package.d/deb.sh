@@ -110,9 +110,12 @@ unattended_apt() {
     expect_state running
   done
 
+  # Without the two commands that install the certificates.
+  must bash -ec "$(sed -n '/admin/d; s/^sudo //p' /usr/share/doc/retcd/docs/backup/snapshots.md)"
   must bash -ec "$(sed -n '/^## Roll back/,/^On Fedora/s/^sudo //p' /usr/share/doc/retcd/docs/start/packages.md)"
   is_installed etcd-server || fail "the rollback did not install etcd-server"
   expect_state started
+  must systemctl start etcd-backup
   expect_service 3.5
 }
 

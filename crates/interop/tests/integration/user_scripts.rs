@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::member::{Member, free_port};
-use interop::programs::{retcd_binary, root, subject};
+use interop::programs::{retcd_binary, root, subject, upstream, upstream_binary};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// Runs a Procfile, and sends one SIGINT for each entry of `when`, after that entry's texts have been printed. Returns
@@ -86,9 +86,8 @@ fn a_process_that_fails_is_reported_and_the_others_go_on() -> anyhow::Result<()>
     Ok(())
 }
 
-fn back_up(to: &Path, endpoint: &str) -> anyhow::Result<Output> {
-    let programs = retcd_binary("etcdctl");
-    let programs = programs.parent().context("a directory")?;
+fn back_up(etcdctl: &Path, to: &Path, endpoint: &str) -> anyhow::Result<Output> {
+    let programs = etcdctl.parent().context("a directory")?;
     let mut script = Command::new(root().join("contrib/backup/etcd-backup"));
     script.arg(to).env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));
     script.env("ETCDCTL_ENDPOINTS", endpoint).env("ETCDCTL_DIAL_TIMEOUT", "10s");
@@ -100,14 +99,29 @@ fn back_up(to: &Path, endpoint: &str) -> anyhow::Result<Output> {
 fn a_backup_complains_only_when_it_failed() -> anyhow::Result<()> {
     let member = Member::start(&subject(), &[])?;
     let backups = member.dir().join("backups");
-    let ran = back_up(&backups, &member.client_url())?;
+    let ran = back_up(&retcd_binary("etcdctl"), &backups, &member.client_url())?;
     ensure!(ran.status.success() && ran.stderr.is_empty(), "{ran:?}");
     ensure!(std::fs::read_dir(&backups)?.count() == 1, "one file");
 
     let unreachable_url = format!("http://127.0.0.1:{}", free_port()?);
-    let ran = back_up(&backups, &unreachable_url)?;
+    let ran = back_up(&retcd_binary("etcdctl"), &backups, &unreachable_url)?;
     let said = String::from_utf8(ran.stderr)?;
-    ensure!(!ran.status.success() && said.contains("etcd-backup: failed: etcdctl member list"), "{said}");
+    ensure!(!ran.status.success() && said.contains("etcd-backup: failed: etcdctl get"), "{said}");
     ensure!(std::fs::read_dir(&backups)?.count() == 1, "the failed one leaves nothing");
+    Ok(())
+}
+
+#[test]
+fn a_backup_works_with_the_tools_of_etcd_after_a_rollback() -> anyhow::Result<()> {
+    for release in ["3.5", "3.6", "3.7"] {
+        let member = Member::start(&upstream(release), &[])?;
+        let backups = member.dir().join("backups");
+        let endpoints = format!("{0},{0}", member.client_url());
+
+        let ran = back_up(&upstream_binary(release, "etcdctl"), &backups, &endpoints)?;
+
+        ensure!(ran.status.success() && ran.stderr.is_empty(), "{release}: {ran:?}");
+        ensure!(std::fs::read_dir(&backups)?.count() == 1, "{release} saves one file");
+    }
     Ok(())
 }
