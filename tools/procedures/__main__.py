@@ -4,7 +4,6 @@ import argparse
 import random
 import signal
 import sys
-import time
 from pathlib import Path
 
 from kubeadm.checks import CheckError
@@ -12,30 +11,26 @@ from kubeadm.checks import CheckError
 from .cluster import Cluster
 from .further_steps import FURTHER_PROCEDURES
 from .machines import open_site
+from .reader import Reader
 from .steps import PROCEDURES as QUICK_PROCEDURES
 
 PROCEDURES = QUICK_PROCEDURES | FURTHER_PROCEDURES
 
 
-def follow(cluster: Cluster, names: list[str], seed: int) -> None:
-    draw = random.Random(seed)
-    draw.shuffle(names)
-    started = time.monotonic()
-
+def follow(cluster: Cluster) -> None:
+    reader = cluster.reader
     cluster.create()
     cluster.check()
-    for name in names:
-        member = draw.choice(cluster.members)
-        print(f"seed {seed}, {time.monotonic() - started:.0f} s: {name}, with {member.name}", flush=True)
-        PROCEDURES[name](cluster, member)
+    while reader.pending:
+        reader.follow(reader.pending[0])
         cluster.check()
-    print(f"seed {seed} passed in {time.monotonic() - started:.0f} s")
+    reader.say("passed")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="tools/check-manual", description=__doc__)
     parser.add_argument("package", type=Path, help="the Debian package")
-    parser.add_argument("--seed", type=int, default=0, help="selects the order and the members (default: 0)")
+    parser.add_argument("--seed", type=int, default=0, help="selects the order, members and repetitions (default: 0)")
     parser.add_argument("--only", default=",".join(PROCEDURES), help=f"some of: {', '.join(PROCEDURES)}")
     parser.add_argument("--quick", dest="only", action="store_const", const=",".join(QUICK_PROCEDURES), help="as in CI")
     parser.add_argument("--system", type=Path, required=True, help=argparse.SUPPRESS)
@@ -45,12 +40,17 @@ def main() -> None:
     if unknown := [name for name in names if name not in PROCEDURES]:
         parser.error(f"no such procedure: {', '.join(unknown)}")
 
+    def perform(name: str, draw: random.Random) -> None:
+        member = draw.choice(cluster.members)
+        cluster.reader.say(f", with {member.name}")
+        PROCEDURES[name](cluster, member)
+
     # The containers are stopped only if the stack unwinds.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with open_site(options.system) as site:
-        cluster = Cluster(site, options.package.resolve())
+        cluster = Cluster(site, options.package.resolve(), Reader(options.seed, names, perform))
         try:
-            follow(cluster, names, options.seed)
+            follow(cluster)
         except CheckError as error:
             for member in cluster.members:
                 log = member.run("""journalctl -u etcd -o cat | sed '/"level":"info"/d' | tail -n 8 | cut -c -600""")

@@ -9,6 +9,7 @@ from kubeadm.checks import replace, require
 from kubeadm.page import Page
 
 from .machines import PATH, Machine, Site, eventually, run
+from .reader import Reader
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 CREATE = "operate/clusters.md", "Three members on separate machines"
@@ -25,16 +26,19 @@ def block(section: Section, word: str, values: dict[str, str] | None = None) -> 
 
 
 class Cluster:
-    def __init__(self, site: Site, package: Path) -> None:
+    def __init__(self, site: Site, package: Path, reader: Reader) -> None:
         self.site = site
         self.package = package
+        self.reader = reader
         self.home = site.scratch / "home"
         """The administrator's directory, which holds `certs`."""
         self.members: list[Machine] = []
         self.data: dict[str, str] = {}
         self.revoked: list[Path] = []
         """Folders with certificates that every member must refuse."""
-        self.has_outdated_lists = False
+        self.issued: dict[bytes, Path] = {}
+        """A copy of each certificate that the user `app` has ever had."""
+        self.ca_keys: set[bytes] = set()
         self.has_quota = False
         """Whether a rule refuses new keys under /app/."""
         self.counter = 0
@@ -50,7 +54,7 @@ class Cluster:
         self.on_all(self.install)
         eventually(lambda: self.run(block(CREATE, "endpoint health")))
         self.run(block((TLS, "Enable authentication"), "auth enable"))
-        self.run(block((TLS, "Enable authentication"), "add-client"))
+        self.step(block((TLS, "Enable authentication"), "add-client"))
         self.data["/app/color"] = "blue"
 
     def install(self, member: Machine) -> None:
@@ -69,6 +73,23 @@ class Cluster:
             ETCDCTL_COMMAND_TIMEOUT="20s",
         )
 
+    def step(self, script: str) -> str:
+        """Follows a step of the manual on the administrator's machine. No step may destroy the key of a CA."""
+        output = self.reader.step(self.run, script)
+
+        keys = {path.read_bytes() for path in self.home.glob("**/*ca.key")}
+        require(keys >= self.ca_keys, f"this step has destroyed the key of a CA:\n{script}")
+        self.ca_keys = keys
+
+        certificate = (self.home / "certs/app/client.crt").read_bytes()
+        if certificate not in self.issued:
+            self.issued[certificate] = self.home / self.unique("issued")
+            self.run(f"cp -a certs/app {self.issued[certificate]}")
+        return output
+
+    def step_on(self, member: Machine, script: str) -> str:
+        return self.reader.step(member.run, script)
+
     def on_all(self, action: Callable[[Machine], object]) -> None:
         """Acts on all machines at once, because a start waits for a quorum."""
         with ThreadPoolExecutor() as pool:
@@ -76,6 +97,9 @@ class Cluster:
 
     def member_list(self) -> str:
         return ",".join(f"{member.name}=https://{member.address}:2380" for member in self.members)
+
+    def names(self) -> str:
+        return " ".join(member.name for member in self.members)
 
     def update_endpoints(self) -> None:
         urls = ",".join(f"https://{member.address}:2379" for member in self.members)
@@ -118,5 +142,9 @@ class Cluster:
         curl = f"curl --silent --show-error --cacert certs/admin/ca.crt {url}/version"
         self.run(f"{curl} --cert certs/app/client.crt --key certs/app/client.key")
         self.run(f"! {curl}")
+        self.check_revoked(member)
+
+    def check_revoked(self, member: Machine) -> None:
+        curl = f"curl --silent --show-error --cacert certs/admin/ca.crt https://{member.address}:2379/version"
         for folder in self.revoked:
             self.run(f"test -s {folder}/client.crt; ! {curl} --cert {folder}/client.crt --key {folder}/client.key")

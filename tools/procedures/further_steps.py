@@ -7,7 +7,18 @@ from kubeadm.checks import require
 
 from .cluster import Cluster, block
 from .machines import Machine, eventually
-from .steps import DATA_DIR, REPLACE, RESTORE, Procedure, add_again, archive_url, start_from_folder
+from .reader import require_failure
+from .steps import (
+    DATA_DIR,
+    REPLACE,
+    RESTORE,
+    Procedure,
+    add_again,
+    add_member,
+    archive_url,
+    remove_member,
+    start_from_folder,
+)
 
 
 def replace_with_learner(cluster: Cluster, member: Machine) -> None:
@@ -24,6 +35,34 @@ def replace_with_learner(cluster: Cluster, member: Machine) -> None:
         done
         """
     )
+
+
+def move_member(cluster: Cluster, member: Machine) -> None:
+    add_member(cluster, 5)
+    remove_member(cluster, member)
+
+
+def go_back_one_release(cluster: Cluster, _: Machine) -> None:
+    """The older release is this package with a lower version number."""
+    going_back = "operate/upgrades.md", "Go back to an older retcd release"
+    cluster.run(
+        f"""
+        dpkg-deb --raw-extract {cluster.package} older
+        sed -i 's/^Version: .*/&~older/' older/DEBIAN/control
+        dpkg-deb -Znone --build older retcd_OLD.deb
+        rm -r older
+        """
+    )
+
+    process = "systemctl show --property MainPID etcd"
+    for member in cluster.members:
+        before = member.run(process)
+        member.receive(cluster.home / "retcd_OLD.deb")
+        cluster.step(block(going_back, "safe-to-stop", {"m3": member.name}))
+        cluster.step_on(member, block(going_back, "apt-get"))
+
+        member.run("dpkg-query --show retcd | grep older; rm retcd_OLD.deb")
+        require(member.run(process) != before, f"the older package has not restarted {member.name}")
 
 
 def undo(cluster: Cluster, _: Machine) -> None:
@@ -45,8 +84,9 @@ def set_quota(cluster: Cluster, _: Machine) -> None:
 
 def schedule_snapshots(cluster: Cluster, member: Machine) -> None:
     member.receive(cluster.home / "certs" / "admin")
-    member.run(block(("backup/snapshots.md", "Schedule snapshots"), "timer"))
-    member.run("systemctl start etcd-backup; etcdutl snapshot status /var/backups/etcd/*.db")
+    require_failure(member.run, "systemctl start etcd-backup")
+    cluster.step_on(member, block(("backup/snapshots.md", "Schedule snapshots"), "timer"))
+    member.run("etcdutl snapshot status $(ls /var/backups/etcd/*.db | tail -n 1)")
     member.run("systemctl disable --now etcd-backup.timer")
 
 
@@ -116,6 +156,8 @@ def salvage(cluster: Cluster, survivor: Machine) -> None:
 
 FURTHER_PROCEDURES: dict[str, Procedure] = {
     "replace-with-learner": replace_with_learner,
+    "move-member": move_member,
+    "go-back-one-release": go_back_one_release,
     "undo": undo,
     "set-quota": set_quota,
     "schedule-snapshots": schedule_snapshots,

@@ -1,20 +1,25 @@
 """The procedures. Each gets a healthy cluster and one of its members, and leaves a healthy cluster of three.
 
 Commands come from the pages. Only what a page says in prose is written here, and so are the reader's mistakes.
+`pause` names the procedures that may run between two steps, and `require_failure` tries a final check too early.
 """
 
 import re
 from collections.abc import Callable
 
-from kubeadm.checks import require
+from kubeadm.checks import CheckError, require
 
 from .cluster import TLS, Cluster, block
 from .machines import Machine, eventually
+from .reader import require_failure
 
 MEMBERSHIP = "operate/membership.md"
 REPLACE = MEMBERSHIP, "Replace a failed member"
 RESTORE = "backup/restore.md", "Restore a production cluster"
 DATA_DIR = "/var/lib/etcd/default"
+
+KEEP_MEMBERS = "rolling-restart", "renew", "use-variables", "replace-member", "restore-snapshot", "restore-archive"
+"""The procedures that need a healthy cluster, and keep its addresses and its clients."""
 
 
 def restart(cluster: Cluster, member: Machine) -> None:
@@ -23,53 +28,94 @@ def restart(cluster: Cluster, member: Machine) -> None:
 
 
 def rolling_restart(cluster: Cluster, _: Machine) -> None:
-    upgrade = "operate/upgrades.md", "Rolling upgrade"
-    cluster.run(block(upgrade, "snapshot save"))
+    cluster.step(block(("operate/upgrades.md", "Rolling upgrade"), "snapshot save"))
     for member in cluster.members:
         restart(cluster, member)
+        cluster.reader.pause(*KEEP_MEMBERS, "revoke", "rotate-ca", "change-address")
+
+
+def install(cluster: Cluster, command: str) -> None:
+    """Copies each member's folder to its machine, and runs a page's command for `m1` there."""
+    for member in cluster.members:
+        member.receive(cluster.home / "certs" / member.name)
+        member.run(command.replace("m1/", f"{member.name}/"))
 
 
 def install_certificates(cluster: Cluster) -> None:
-    for member in cluster.members:
-        member.receive(cluster.home / "certs" / member.name)
-        member.run(block((TLS, "Install new files on a member"), "cp", {"m1/": f"{member.name}/"}))
+    install(cluster, block((TLS, "Install new files on a member"), "cp"))
 
 
 def renew(cluster: Cluster, _: Machine) -> None:
-    cluster.run(block((TLS, "Renew a certificate"), "cert renew"))
+    renewal = TLS, "Renew a certificate"
+    expected = f"for name in {cluster.names()}; do openssl x509 -noout -enddate -in certs/$name/member.crt; done"
+    check = f"set +o pipefail\ndiff <({block(renewal, 's_client')}) <({expected})"
+    cluster.run(f"etcdutl cert renew certs {cluster.names()} --days 10")
     install_certificates(cluster)
-    cluster.run(block((TLS, "Renew a certificate"), "doctor"))
 
-
-def steal_certificate(cluster: Cluster) -> None:
-    copy = cluster.home / cluster.unique("stolen")
-    cluster.run(f"cp -a certs/app {copy}")
-    cluster.revoked.append(copy)
-
-
-def revoke(cluster: Cluster, member: Machine) -> None:
-    steal_certificate(cluster)
-    renew(cluster, member)
-    steal_certificate(cluster)
-
-    cluster.run(block((TLS, "Revoke a client"), "cert revoke"))
+    cluster.step(block(renewal, "cert renew"))
+    require_failure(cluster.run, check)
+    cluster.reader.pause(*KEEP_MEMBERS, "revoke", "rotate-ca")
     install_certificates(cluster)
-    cluster.run(block((TLS, "Revoke a client"), "add-client"))
+    cluster.run(block(renewal, "doctor"))
+    cluster.run(check)
+
+
+def no_member_answers(section: tuple[str, str]) -> str:
+    """Turns the page's criterion for its `curl` loop into an exit status."""
+    return f'answers=$({block(section, "curl")} || true)\n! grep etcdserver <<< "$answers"'
+
+
+def revoke(cluster: Cluster, _: Machine) -> None:
+    """The reader's folder is from a backup, and lacks the latest renewal."""
+    revocation = TLS, "Revoke a client"
+    cluster.run("cp certs/app/client.crt backup.crt")
+    cluster.step("etcdutl cert renew certs app")
+    cluster.run("mv backup.crt certs/app/client.crt")
+
+    try:
+        cluster.step(block(revocation, "cert revoke"))
+    except CheckError as error:
+        if "rotate-ca" in cluster.reader.open and "rotation" in str(error):
+            return
+        raise
+
+    require_failure(cluster.run, no_member_answers(revocation))
+    revoked = list(cluster.issued.values())
+    cluster.reader.pause(*KEEP_MEMBERS, "change-address")
+    install(cluster, block(revocation, "sudo cp"))
+    cluster.run(no_member_answers(revocation))
+
+    cluster.revoked = revoked
+    cluster.on_all(cluster.check_revoked)
+    cluster.step(block(revocation, "add-client"))
 
 
 def rotate_ca(cluster: Cluster, _: Machine) -> None:
     rotation = TLS, "Rotate the CA"
-    steal_certificate(cluster)
+    suitable = *KEEP_MEMBERS, "revoke", "change-address", "lose-quorum"
 
-    cluster.run(block(rotation, "cert create"))
-    for word in "cat new/ca/ca.crt", "mv new/ca", "rm -r new":
-        cluster.run(block(rotation, word))
+    def change_files(word: str) -> None:
+        cluster.step(block(rotation, word, {"m1 m2 m3": cluster.names()}))
         install_certificates(cluster)
+
+    cluster.step(block(rotation, "cert create"))
+    cluster.reader.pause(*suitable)
+    change_files("cat new/ca/ca.crt")
+    cluster.reader.pause(*suitable)
+
+    outdated = list(cluster.issued.values())
+    change_files("new/$name/member.*")
+    cluster.reader.pause(*suitable, "add-and-remove-member")
+    change_files("cp certs/ca/peer-ca.crt")
+    require_failure(cluster.run, no_member_answers(rotation))
+    cluster.reader.pause(*suitable, "add-and-remove-member")
+
     for member in cluster.members:
         restart(cluster, member)
+    cluster.run(no_member_answers(rotation))
+    cluster.revoked = outdated
 
-    cluster.run(block(rotation, "ca.crl"))
-    install_certificates(cluster)
+    change_files("ca.crl")
     for member in cluster.members:
         verdict = cluster.run(f"openssl crl -noout -CAfile certs/ca/ca.crt -in {member.root}/etc/etcd/ca.crl")
         require("verify OK" in verdict, f"the list of {member.name} is not from the new CA: {verdict}")
@@ -97,12 +143,12 @@ def use_variables(cluster: Cluster, member: Machine) -> None:
 
 def start_from_folder(cluster: Cluster, member: Machine) -> None:
     member.receive(cluster.home / "certs" / member.name)
-    member.run(block(REPLACE, "sudo cp", {"m3/": f"{member.name}/"}))
+    cluster.step_on(member, block(REPLACE, "sudo cp", {"m3/": f"{member.name}/"}))
 
 
 def replace_member(cluster: Cluster, member: Machine) -> None:
-    member.run(block(REPLACE, "disable"))
-    printed = cluster.run(block(REPLACE, "member replace", {"m3": member.name}))
+    cluster.step_on(member, block(REPLACE, "disable"))
+    printed = cluster.step(block(REPLACE, "member replace", {"m3": member.name}))
 
     # The reader first tries the printed variables. With a file that creates a cluster, that must leave nothing behind.
     if "initial-cluster-state" not in member.run("cat /etc/etcd/etcd.conf.yml"):
@@ -112,64 +158,94 @@ def replace_member(cluster: Cluster, member: Machine) -> None:
         member.run(f"systemctl start etcd || true; systemctl stop etcd; ! ls -d {DATA_DIR}")
         set_variables(member, [])
 
-    cluster.run(block(REPLACE, "add-member", {"m3": member.name}))
+    cluster.step(block(REPLACE, "add-member", {"m3": member.name}))
+    cluster.reader.pause("revoke")
+
+    check = block(REPLACE, "etcdctl doctor")
+    eventually(lambda: cluster.run("etcdctl put /app/color blue"))
+    require_failure(cluster.run, check)
     start_from_folder(cluster, member)
-    eventually(lambda: cluster.run(block(REPLACE, "endpoint health")))
+    eventually(lambda: cluster.run(check))
 
 
-def add_member(cluster: Cluster, member: Machine, start: Callable[[], None]) -> None:
-    adding = MEMBERSHIP, "Add a member"
-    name = {"m4": member.name}
+def enlist(cluster: Cluster, member: Machine) -> None:
     cluster.members = sorted([*cluster.members, member], key=lambda each: each.name)
-    cluster.has_outdated_lists = True
 
-    is_new = not (cluster.home / "certs" / member.name).exists()
-    cluster.run(block(adding, "add-member", name))
-    if is_new:
-        cluster.run(f"grep ^backup-url certs/m1/etcd.conf.yml >> certs/{member.name}/etcd.conf.yml")
 
-    cluster.run(block(adding, "--learner", name | {"10.0.0.4": member.address}))
-    start()
-    cluster.run(block(adding, "promote", name))
+def add_member(cluster: Cluster, number: int) -> Machine:
+    adding = MEMBERSHIP, "Add a member"
+    model = cluster.members[0]
+    member = cluster.site.boot(number)
+    name = {"m4": member.name}
+    enlist(cluster, member)
+
+    cluster.step(block(adding, "add-member", name))
+    cluster.run(f"grep ^backup-url certs/{model.name}/etcd.conf.yml >> certs/{member.name}/etcd.conf.yml")
+    cluster.step(block(adding, "--learner", name | {"10.0.0.4": member.address}))
+    cluster.install(member)
+    cluster.step(block(adding, "promote", name))
     cluster.update_endpoints()
+    return member
+
+
+def remove_member(cluster: Cluster, member: Machine) -> None:
+    removal = MEMBERSHIP, "Remove a member"
+    cluster.members = [each for each in cluster.members if each is not member]
+    cluster.update_endpoints()
+
+    eventually(lambda: cluster.step(block(removal, "member remove", {"m3": member.name})))
+    cluster.step_on(member, block(removal, "disable"))
 
 
 def add_and_remove_member(cluster: Cluster, _: Machine) -> None:
-    member = cluster.site.boot(4)
-    add_member(cluster, member, lambda: cluster.install(member))
+    member = add_member(cluster, 4)
     cluster.check()
-
-    cluster.members.remove(member)
-    cluster.update_endpoints()
-    eventually(lambda: cluster.run("etcdctl member remove m4"))
-    member.run("sudo systemctl disable --now etcd")
-    cluster.run("mv certs/m4 removed-m4")
+    cluster.reader.pause(*KEEP_MEMBERS, "revoke", "rotate-ca")
+    remove_member(cluster, member)
 
 
 def change_address(cluster: Cluster, member: Machine) -> None:
     moving = MEMBERSHIP, "Change a member's address"
-    member.address = address = f"10.0.0.1{member.name[1:]}"
-    cluster.has_outdated_lists = True
+    address = f"10.0.0.1{member.name[1:]}"
+    members = cluster.member_list().replace(f"//{member.address}:", f"//{address}:")
 
-    cluster.run(block(moving, "add-member", {"m3": member.name}))
-    cluster.run(block(moving, "member update", {"m3": member.name, "10.0.0.13": address}))
+    rewrite = block(moving, "add-member", {"m3": member.name, '"$members"': members})
+    cluster.step(rewrite)
+    if "rotate-ca" in cluster.reader.open:
+        cluster.step(rewrite.replace(" certs ", " new "))
+    cluster.reader.pause("rolling-restart", "renew", "revoke")
+
+    cluster.step(block(moving, "member update", {"m3": member.name, "10.0.0.13": address}))
     member.move_to(address)
-    member.receive(cluster.home / "certs" / member.name)
-    member.run(block(moving, "restart", {"m3/": f"{member.name}/"}))
     cluster.update_endpoints()
+    check = block(moving, "endpoint health")
+    require_failure(cluster.run, check)
+
+    member.receive(cluster.home / "certs" / member.name)
+    cluster.step_on(member, block(moving, "restart", {"m3/": f"{member.name}/"}))
+    eventually(lambda: cluster.run(check))
 
 
 def restore(cluster: Cluster, word: str, values: dict[str, str]) -> None:
     """Writes a key that the restore must discard, and follows steps 2 to 4."""
     eventually(lambda: cluster.run("etcdctl put /private/mistake value"))
-    cluster.on_all(lambda member: member.run(block(RESTORE, "disable")))
+    cluster.on_all(lambda member: cluster.step_on(member, block(RESTORE, "disable")))
+    require_failure(cluster.members[0].run, block(RESTORE, "enable"))
 
-    command = block(RESTORE, word, values | {"restored-2026-12-20": cluster.unique("restored")})
-    if cluster.has_outdated_lists:
-        command += f" --initial-cluster {cluster.member_list()}"
+    own = {"restored-2026-12-20": cluster.unique("restored"), '"$members"': cluster.member_list()}
+    command = block(RESTORE, word, values | own)
     for member in cluster.members:
-        printed = member.run(command)
+        printed = restore_member(cluster, member, command)
         require(f"restored cluster: {cluster.member_list()}\n" in printed, printed)
+
+
+def restore_member(cluster: Cluster, member: Machine, command: str) -> str:
+    """The reader first leaves out the member list. An outdated list in the member's file must then be refused."""
+    try:
+        return member.run(command.replace(f"--initial-cluster {cluster.member_list()}", ""))
+    except CheckError as error:
+        require(f"The backup has: {cluster.member_list()}\n" in str(error), str(error))
+    return cluster.step_on(member, command)
 
 
 def restore_snapshot(cluster: Cluster, member: Machine) -> None:
@@ -192,25 +268,34 @@ def restore_archive(cluster: Cluster, member: Machine) -> None:
 
     point = {"--identity backup-key.txt --to-time 2026-12-20T09:42:07Z": f"--to-mark {mark}"}
     restore(cluster, "backup restore", {"s3://example-backups/prod": archive_url(member)} | point)
-    cluster.on_all(lambda each: each.run(block(RESTORE, "enable")))
+    cluster.on_all(lambda each: cluster.step_on(each, block(RESTORE, "enable")))
 
 
 def lose_quorum(cluster: Cluster, survivor: Machine) -> None:
     recovery = "recover/disaster-recovery.md", "Quorum is lost"
     lost = [member for member in cluster.members if member is not survivor]
-    cluster.on_all(lambda member: member.run(block(recovery, "disable")))
+    cluster.on_all(lambda member: cluster.step_on(member, block(recovery, "disable")))
     cluster.members = [survivor]
     cluster.update_endpoints()
 
     for word in "etcdutl check", "cp -aL", "force-new-cluster: true", "restart":
-        survivor.run(block(recovery, word))
+        cluster.step_on(survivor, block(recovery, word))
     for member in lost:
+        cluster.reader.pause("revoke")
         add_again(cluster, member)
 
 
 def add_again(cluster: Cluster, member: Machine) -> None:
-    member.run(block(REPLACE, "disable"))
-    add_member(cluster, member, lambda: start_from_folder(cluster, member))
+    adding = "recover/disaster-recovery.md", "Add the other members"
+    name = {"m2": member.name}
+    enlist(cluster, member)
+
+    cluster.step(block(adding, "add-member", name | {"10.0.0.2": member.address}))
+    cluster.step_on(member, block(adding, "systemctl stop"))
+    member.receive(cluster.home / "certs" / member.name)
+    cluster.step_on(member, block(adding, "cp m2/", name))
+    cluster.step(block(adding, "promote", name))
+    cluster.update_endpoints()
 
 
 Procedure = Callable[[Cluster, Machine], None]
