@@ -48,7 +48,7 @@ def install_certificates(cluster: Cluster) -> None:
 def renew(cluster: Cluster, _: Machine) -> None:
     renewal = TLS, "Renew a certificate"
     expected = f"for name in {cluster.names()}; do openssl x509 -noout -enddate -in certs/$name/member.crt; done"
-    check = f"set +o pipefail\ndiff <({block(renewal, 's_client')}) <({expected})"
+    check = f"diff <({block(renewal, 's_client')}) <({expected})"
     cluster.run(f"etcdutl cert renew certs {cluster.names()} --days 10")
     install_certificates(cluster)
 
@@ -215,6 +215,7 @@ def change_address(cluster: Cluster, member: Machine) -> None:
         cluster.step(rewrite.replace(" certs ", " new "))
     cluster.reader.pause("rolling-restart", "renew", "revoke")
 
+    cluster.step(block(moving, "safe-to-stop", {"m3": member.name}))
     cluster.step(block(moving, "member update", {"m3": member.name, "10.0.0.13": address}))
     member.move_to(address)
     cluster.update_endpoints()
