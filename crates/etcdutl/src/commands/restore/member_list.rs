@@ -100,14 +100,9 @@ impl FileList {
             Kind::Missing | Kind::Discovered => "no initial-cluster".to_owned(),
         };
 
-        let mut pairs = Vec::new();
-        for member in stored {
-            // A member that has never started has no name.
-            let name = if member.is_started() { member.attributes.name.as_str() } else { "NAME" };
-            pairs.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
-        }
-        pairs.sort();
-        let in_backup = pairs.join(",");
+        let in_backup = as_list(stored.iter());
+        // A member that has never started may not exist, and would count towards the quorum.
+        let started = as_list(stored.iter().filter(|member| member.is_started()));
 
         format!(
             "{} does not list the members of the backup, so the restored members might not form one cluster.\n  \
@@ -116,9 +111,21 @@ impl FileList {
              Pass the same list to every restore, and repeat any restore that has already succeeded. If the members \
              have not changed since the backup, add:\n  --initial-cluster {}",
             self.path,
-            shell_word(&in_backup)
+            shell_word(&started)
         )
     }
+}
+
+/// Formats members like `--initial-cluster`.
+fn as_list<'a>(members: impl Iterator<Item = &'a Member>) -> String {
+    let mut pairs = Vec::new();
+    for member in members {
+        let name = if member.is_started() { member.attributes.name.as_str() } else { "(unstarted)" };
+        pairs.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
+    }
+
+    pairs.sort();
+    pairs.join(",")
 }
 
 /// Prints the list that the user must compare between the machines.
@@ -183,5 +190,16 @@ mod tests {
 
         assert!(text.contains(&format!("The file has:   {ONE}\n  The backup has: {THREE}\n")), "{text}");
         assert!(text.ends_with(&format!("--initial-cluster {}", shell_word(THREE))), "{text}");
+    }
+
+    #[test]
+    fn the_suggested_flag_leaves_out_a_member_that_has_never_started() {
+        let mut members = stored(ONE);
+        members.push(Member::new(types::MemberId(2), vec!["http://b:1".to_owned()]));
+
+        let text = file("").refusal(&members);
+
+        assert!(text.contains("(unstarted)=http://b:1"), "{text}");
+        assert!(text.ends_with(&format!("--initial-cluster {}", shell_word(ONE))), "{text}");
     }
 }
