@@ -13,6 +13,7 @@ from .steps import (
     REPLACE,
     RESTORE,
     Procedure,
+    accept_timeline,
     add_again,
     add_member,
     archive_url,
@@ -143,15 +144,7 @@ def salvage(cluster: Cluster, survivor: Machine) -> None:
     for member in lost:
         add_again(cluster, member)
 
-    def accept_timeline() -> None:
-        status = cluster.run("! etcdctl backup status --cluster -w json")
-        numbers = re.findall(r"timeline (\d+) is not accepted", status)
-        require(bool(numbers), status)
-        values = {"file://$PWD/archive": archive_url(survivor), "--timeline 2": f"--timeline {numbers[0]}"}
-        accept = block(("backup/timelines.md", "Accept the new timeline"), "accept", values)
-        survivor.run(f"runuser -u etcd -- {accept}")
-
-    eventually(accept_timeline)
+    eventually(lambda: accept_timeline(cluster, survivor))
 
 
 FURTHER_PROCEDURES: dict[str, Procedure] = {

@@ -272,6 +272,24 @@ def restore_archive(cluster: Cluster, member: Machine) -> None:
     cluster.on_all(lambda each: cluster.step_on(each, block(RESTORE, "enable")))
 
 
+def accept_timeline(cluster: Cluster, member: Machine) -> None:
+    status = cluster.run("! etcdctl backup status --cluster -w json")
+    numbers = re.findall(r"timeline (\d+) is not accepted", status)
+    require(bool(numbers), status)
+
+    values = {"file://$PWD/archive": archive_url(member), "--timeline 2": f"--timeline {numbers[0]}"}
+    accept = block(("backup/timelines.md", "Accept the new timeline"), "accept", values)
+    member.run(f"runuser -u etcd -- {accept}")
+
+
+def resume_backup(cluster: Cluster, survivor: Machine) -> None:
+    """The survivor may lack the last entries of the archive."""
+    try:
+        cluster.run("etcdctl backup status")
+    except CheckError:
+        accept_timeline(cluster, survivor)
+
+
 def lose_quorum(cluster: Cluster, survivor: Machine) -> None:
     recovery = "recover/disaster-recovery.md", "Quorum is lost"
     lost = [member for member in cluster.members if member is not survivor]
@@ -281,6 +299,8 @@ def lose_quorum(cluster: Cluster, survivor: Machine) -> None:
 
     for word in "etcdutl check", "cp -aL", "force-new-cluster: true", "restart":
         cluster.step_on(survivor, block(recovery, word))
+    eventually(lambda: resume_backup(cluster, survivor))
+
     for member in lost:
         cluster.reader.pause("revoke")
         add_again(cluster, member)
