@@ -454,13 +454,10 @@ impl RaftLoop {
         let Some(member_dir) = self.common.progress.health.member_dir() else { return };
         let Some(leader) = self.member.loss_shown_by() else { return };
 
-        // A restore clears the members' client URLs, and a forced start removes the members.
-        let cluster = self.shared.cluster();
-        let has_run = cluster.member(leader).is_some_and(|member| !member.attributes.client_urls.is_empty());
-        if self.is_recovered && !has_run {
+        // Nothing tells the former cluster's leader from the restored member that has its ID.
+        if self.is_recovered {
             log::warn!(
-                "this member's data were once restored or forced, and it has not seen that leader run since; if the \
-                 leader belongs to the former cluster, stop it",
+                "this member's data were once restored or forced; if that leader belongs to the former cluster, stop it",
                 "leader-member-id" => leader);
             return;
         }
