@@ -276,8 +276,9 @@ impl Shipping {
             nonce: format!("{:x}", OsRandom.next_u64()),
             ..Shipper::default()
         };
-        let claim =
-            Claim::new(timeline, attached.epoch, own, self.host.now()).with_interval(self.renewal_interval());
+        let claim = Claim::new(timeline, attached.epoch, own, self.host.now())
+            .with_interval(self.renewal_interval())
+            .with_encryption(!self.options.recipients.is_empty());
         let state = ClaimState {
             claim,
             contact: LeaderContact::new(self.host.clone()),

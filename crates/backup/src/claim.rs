@@ -62,8 +62,10 @@ pub struct Claim {
     /// When [`Claim::poll`] was last called.
     last_poll: Option<Duration>,
     /// A member that is known to be unreachable. If it holds the claim, this member takes over without waiting for the
-    /// claim to expire.
+    /// claim to expire. It is cleared by a takeover, because that member may return and take the claim in its turn.
     gone: Option<MemberId>,
+    /// Whether this member encrypts what it uploads.
+    encrypts: bool,
     /// Whether the [`Report`] has changed since the last renewal. If so, the claim record is renewed early to publish
     /// it.
     has_update: bool,
@@ -98,13 +100,32 @@ impl Claim {
     pub fn new(line: u64, epoch: u64, own: Shipper, now: Duration) -> Self {
         let own = Renewal { shipper: own, ..Renewal::default() };
         let state = State::watching(None, now);
-        Self { line, own, epoch, state, last_poll: None, gone: None, has_update: false, can_overwrite: true }
+        Self {
+            line,
+            own,
+            epoch,
+            state,
+            last_poll: None,
+            gone: None,
+            encrypts: false,
+            has_update: false,
+            can_overwrite: true,
+        }
     }
 
     /// Sets the interval between two renewals. It is clamped to the range from [`INTERVAL`] to [`LONGEST_INTERVAL`].
     #[must_use]
     pub fn with_interval(mut self, interval: Duration) -> Self {
         self.own.interval_ms = interval.min(LONGEST_INTERVAL).as_millis() as u64;
+        self
+    }
+
+    /// Sets whether this member encrypts its uploads. If so, its first claim record already says so, because members
+    /// that encrypt replace a holder that does not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_encryption(mut self, encrypts: bool) -> Self {
+        self.encrypts = encrypts;
         self
     }
 
@@ -129,6 +150,7 @@ impl Claim {
     }
 
     /// Sets the member that is known to be unreachable, if any. If it holds the claim, the next poll takes over.
+    /// The setting ends when this member takes the claim.
     pub fn give_up_on(&mut self, member: Option<MemberId>) {
         self.gone = member;
     }
@@ -260,13 +282,16 @@ impl Claim {
             if holder.shipped > own.shipped {
                 (own.shipped, own.until) = (holder.shipped, holder.until);
                 let report = record.report.clone().unwrap_or_default();
-                self.own.report = Some(Report { last_log: record.last_log(), errors: Vec::new(), ..report });
+                let encrypted = report.encrypted || self.encrypts;
+                self.own.report =
+                    Some(Report { last_log: record.last_log(), encrypted, errors: Vec::new(), ..report });
             }
         }
         if !self.take_next(store).await? {
             return Ok(Role::Waits(None));
         }
         self.state = State::Holding { renewed: now };
+        self.gone = None;
         Ok(Role::Ships)
     }
 
@@ -596,6 +621,44 @@ mod tests {
         // The second member stays connected, but stops renewing.
         assert_eq!(run(&store, &mut [&mut three], 604..640).await, [false]);
         assert_eq!(run(&store, &mut [&mut three], 640..660).await, [true]);
+    }
+
+    #[tokio::test]
+    async fn two_members_that_have_replaced_each_other_leave_one_holder() {
+        let store = Store::in_memory();
+        let (mut one, mut two) = (claim(1), claim(2));
+        assert_eq!(run(&store, &mut [&mut one, &mut two], 0..4).await, [true, false]);
+        two.give_up_on(Some(MemberId(1)));
+        assert_eq!(run(&store, &mut [&mut two, &mut one], 4..8).await, [true, false]);
+
+        one.give_up_on(Some(MemberId(2)));
+        assert_eq!(run(&store, &mut [&mut one, &mut two], 8..60).await, [true, false]);
+        assert_eq!(store.catalog().await.unwrap().shippers, [(1, 3)]);
+    }
+
+    #[tokio::test]
+    async fn the_first_record_after_a_takeover_states_that_the_member_encrypts() {
+        let encrypted = Report { encrypted: true, ..Report::default() };
+        for (previous, encrypts, expected) in [
+            (Some(Report::default()), true, true),
+            (None, true, true),
+            (Some(Report::default()), false, false),
+            (Some(encrypted), false, true),
+        ] {
+            let store = Store::in_memory();
+            let mut one = claim(1);
+            one.own.report = previous;
+            assert_eq!(poll(&store, &mut [&mut one], 0).await, [true]);
+
+            let mut two = claim(2).with_encryption(encrypts);
+            two.give_up_on(Some(MemberId(1)));
+            let role = two.poll(&store, Duration::ZERO, (0, Moment::default())).await.unwrap();
+            assert_eq!(role, Role::Ships);
+
+            let mut three = claim(3);
+            assert_eq!(poll(&store, &mut [&mut three], 0).await, [false]);
+            assert_eq!(three.reported().unwrap().encrypted, expected);
+        }
     }
 
     #[tokio::test]
