@@ -219,7 +219,7 @@ mod tests {
         let abridged = store.survey_for(Target::Newest, None).await.unwrap();
         assert!(abridged.is_abridged());
 
-        for retention in ["1d", "60h", "4d"] {
+        for retention in ["1d", "60h", "3d"] {
             let policy = Policy::parse(retention, "").unwrap();
             let [allowed, expired] = [&whole, &abridged].map(|catalog| {
                 catalog

@@ -299,7 +299,7 @@ mod tests {
         let mut catalog = Catalog::new((1..10).map(|day| (full(day).to_string(), 1)));
         let policy = Policy::parse("30d", "").unwrap();
         let count = |catalog: &Catalog| deletions(catalog, &policy, Moment(400 * DAY)).len();
-        assert_eq!(count(&catalog), 8);
+        assert_eq!(count(&catalog), 7);
         catalog.written = Some(Moment(9 * DAY));
         assert_eq!(count(&catalog), 0);
     }
@@ -331,8 +331,8 @@ mod tests {
         }
         let left = tidy(&store, &policy, time(9)).await.unwrap();
         let named = |catalog: &Catalog| catalog.marks.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let expected = ["day-6", "day-7", "day-8", "day-9"];
+        let expected = ["day-5", "day-6", "day-7", "day-8", "day-9"];
         assert_eq!(named(&store.catalog().await.unwrap()), expected);
-        assert_eq!((left.all_fulls().len(), named(&left)), (4, expected.map(str::to_owned).to_vec()));
+        assert_eq!((left.all_fulls().len(), named(&left)), (5, expected.map(str::to_owned).to_vec()));
     }
 }

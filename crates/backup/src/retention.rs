@@ -2,8 +2,10 @@
 //!
 //! - Every point within the retention *window* stays restorable. This needs the newest full backup from before the
 //!   window, and all entries since.
-//! - Before the window, only single full backups are kept: the last one of each of a configured number of hours, days
-//!   and weeks.
+//! - One more full backup and its entries are kept as a spare. Pruning sees only names, and a member cannot verify an
+//!   encrypted archive, so the full backup that the window needs may be damaged.
+//! - Before that, only single full backups are kept: the last one of each of a configured number of hours, days and
+//!   weeks.
 //! - The newest full backup of the newest timeline and all entries after it are always kept, regardless of the clock.
 //! - While a timeline has a full backup, its last log object is kept, because its cluster needs that to
 //!   [attach](crate::attach).
@@ -102,6 +104,7 @@ impl Catalog {
                 time <= start && !(is_misdated && self.is_abridged())
             };
             let base = fulls.iter().rposition(is_before).unwrap_or(0);
+            let spare = base.saturating_sub(1);
             let newest = self
                 .logs(line)
                 .iter()
@@ -115,7 +118,7 @@ impl Catalog {
             if fulls.is_empty() && (!has_expired || newest_line.is_none_or(|newest| newest < line)) {
                 continue;
             }
-            let kept = if has_expired { fulls.len() } else { base };
+            let kept = if has_expired { fulls.len() } else { spare };
             let copies = kept_fulls(&fulls[..kept], policy);
             let gone = fulls[..kept].iter().filter(|full| !copies.contains(&full.name.index));
             expired.extend(gone.map(|full| Name::Full(full.name)));
@@ -164,6 +167,7 @@ fn kept_fulls(old: &[Stored<FullName>], policy: &Policy) -> BTreeSet<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Target;
     use crate::layout::LogName;
 
     const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -199,10 +203,26 @@ mod tests {
         let catalog = archive(&[(1, 0..20)]);
         let all = |days: std::ops::Range<u64>| days.collect::<Vec<_>>();
         assert_eq!(check(&catalog, "0", "", 20), (all(0..20), all(0..20)));
-        assert_eq!(check(&catalog, "3d", "", 20), (all(17..20), all(17..20)));
-        assert_eq!(check(&catalog, "72h", "daily=2", 20), (all(15..20), all(17..20)));
-        assert_eq!(check(&catalog, "3d", "weekly=2", 20).0, [13, 16, 17, 18, 19]);
-        assert_eq!(check(&catalog, "3d", "", 900), (vec![19], vec![19]), "the newest one always");
+        assert_eq!(check(&catalog, "3d", "", 20), (all(16..20), all(16..20)));
+        assert_eq!(check(&catalog, "72h", "daily=2", 20), (all(14..20), all(16..20)));
+        assert_eq!(check(&catalog, "3d", "weekly=2", 20).0, [13, 15, 16, 17, 18, 19]);
+        assert_eq!(check(&catalog, "3d", "", 900), (all(18..20), all(18..20)), "the newest two always");
+    }
+
+    #[test]
+    fn the_window_survives_the_loss_of_any_one_full_backup() {
+        for (window, keep, day) in [(3, "", 20), (3, "daily=2", 20), (10, "weekly=1", 19), (3, "", 900)] {
+            let mut catalog = archive(&[(1, 0..20)]);
+            let policy = Policy::parse(&format!("{window}d"), keep).unwrap();
+            catalog.forget_all(&catalog.expired(&policy, Moment(day * DAY_MS + 5000)));
+
+            let start = Target::Time(Moment((day - window) * DAY_MS + 5000));
+            for full in catalog.all_fulls() {
+                let mut damaged = catalog.clone();
+                damaged.forget(&Name::Full(full.name));
+                assert!(damaged.plan(start, None).is_ok(), "{window}d {keep} without {}", full.name);
+            }
+        }
     }
 
     /// Simulates a machine that boots without a working real-time clock.
@@ -216,7 +236,7 @@ mod tests {
         let catalog = Catalog::new(names.into_iter().map(|name| (full(name).to_string(), 1)));
         let gone = catalog.expired(&Policy::parse("6d", "").unwrap(), Moment(10 * DAY_MS));
         let gone: Vec<_> = gone.iter().map(Name::to_string).collect();
-        assert_eq!(gone.len(), 3, "those of days 1, 2 and 3: {gone:?}");
+        assert_eq!(gone.len(), 2, "those of days 1 and 2: {gone:?}");
     }
 
     /// The cluster has been idle since it started.
@@ -228,7 +248,13 @@ mod tests {
             let (level, line, first, last) = (0, 1, index, index);
             LogName { level, line, first, last, revision: Some(1), time: Moment(time) }
         };
-        let names = [Name::Full(full(1)), Name::Full(full(9)), Name::Log(log(2, 1)), Name::Log(log(3, 2))];
+        let names = [
+            Name::Full(full(1)),
+            Name::Full(full(9)),
+            Name::Log(log(2, 1)),
+            Name::Log(log(3, 2)),
+            Name::Full(full(10)),
+        ];
         let catalog = Catalog::new(names.iter().map(|name| (name.to_string(), 1)));
         let gone = catalog.expired(&Policy::parse("3d", "").unwrap(), Moment(20 * DAY_MS));
         assert_eq!(gone, [names[0].clone(), names[2].clone()]);
@@ -245,16 +271,16 @@ mod tests {
         let gone = catalog.expired(&Policy::parse("3d", "").unwrap(), Moment(90 * DAY_MS));
         let left: Vec<_> =
             catalog.all_logs().iter().filter(|log| !gone.contains(&Name::Log(log.name))).collect();
-        assert_eq!(left.iter().map(|log| log.name.line).collect::<Vec<_>>(), [2, 3], "{gone:?}");
+        assert_eq!(left.iter().map(|log| log.name.line).collect::<Vec<_>>(), [2, 2, 3], "{gone:?}");
     }
 
     #[test]
     fn an_ended_timeline_expires_completely() {
         let catalog = archive(&[(1, 0..10), (2, 30..40)]);
-        assert_eq!(check(&catalog, "3d", "", 40), ((37..40).collect(), (37..40).collect()));
+        assert_eq!(check(&catalog, "3d", "", 40), ((36..40).collect(), (36..40).collect()));
         assert_eq!(
             check(&catalog, "33d", "", 40).0,
-            [&[7, 8, 9][..], &(30..40).collect::<Vec<_>>()].concat()
+            [&[6, 7, 8, 9][..], &(30..40).collect::<Vec<_>>()].concat()
         );
     }
 
