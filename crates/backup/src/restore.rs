@@ -3,6 +3,9 @@
 //! A damaged object is skipped if the archive has the same data elsewhere: in an older full backup, or in the parts of
 //! a merged object that are not yet deleted. Otherwise the restore stops at the last intact point, and reports that.
 //!
+//! A full backup that the given private keys do not open is skipped too, but only if the archive has all of its data
+//! elsewhere. Otherwise the restore fails, because the right key would restore more.
+//!
 //! A restore fails if its replay does not reach the revision that the live member had.
 
 use std::collections::VecDeque;
@@ -23,6 +26,10 @@ use crate::revision_check::{Mismatch, RevisionCheck};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, Moment, Plan, PlanError, Progress, Replay, ReplayError, Target};
 
+/// How many full backups a restore skips because it lacks their key. Each one may cost a listing of the archive, so
+/// a wrong key must not lead through all of them.
+const MAX_LOCKED_FULLS: usize = 3;
+
 /// A progress notification from a restore.
 #[derive(Debug)]
 pub enum Event<'a> {
@@ -38,7 +45,7 @@ pub enum Event<'a> {
         /// The object's size in bytes.
         bytes: u64,
     },
-    /// An object is damaged or missing.
+    /// An object is damaged or missing, or is a full backup that was skipped because its key is missing.
     Damaged {
         /// The object's name.
         object: &'a Name,
@@ -171,38 +178,53 @@ pub async fn restore_observed(
 ) -> Result<Replayed, RestoreError> {
     let first_choice = plan.full.name.index;
     let (mut plan, mut first_damage) = (plan, None);
+    // The skipped full backups whose key is missing, newest first.
+    let mut locked = Vec::new();
     loop {
         let downloaded =
             download_full(store, &plan.full, &*disk, file, &mut |event| observer.notify(event)).await?;
-        match downloaded {
-            Ok(()) => break,
-            Err(damage) => {
-                let name = Name::Full(plan.full.name);
-                if damage.needs_key_or_upgrade() {
-                    return Err(RestoreError::Locked { object: name, damage: Box::new(damage) });
-                }
-                observer.notify(Event::Damaged { object: &name, error: &damage });
-                catalog.forget(&name);
-                store.extend_before(catalog, &plan.full.name).await?;
-                let (object, damage) = first_damage.take().unwrap_or((name.to_string(), damage));
-                plan = match catalog.plan(plan.target, Some(plan.line)) {
-                    Ok(plan) => plan,
-                    Err(plan) => {
-                        let (damage, plan) = (Box::new(damage), Box::new(plan));
-                        return Err(RestoreError::Damaged { object, damage, plan });
-                    }
-                };
-                first_damage = Some((object, damage));
+        let Err(damage) = downloaded else { break };
+
+        let name = Name::Full(plan.full.name);
+        if damage.needs_key_or_upgrade() {
+            locked.push((plan.full.name, damage));
+            if store.identities().is_empty() || locked.len() > MAX_LOCKED_FULLS {
+                return Err(locked_error(locked));
             }
+        } else {
+            observer.notify(Event::Damaged { object: &name, error: &damage });
+            first_damage.get_or_insert((name.to_string(), damage));
         }
+
+        catalog.forget(&name);
+        store.extend_before(catalog, &plan.full.name).await?;
+        plan = match catalog.plan(plan.target, Some(plan.line)) {
+            Ok(plan) => plan,
+            Err(plan) => {
+                return Err(match first_damage {
+                    Some((object, damage)) if locked.is_empty() => {
+                        RestoreError::Damaged { object, damage: Box::new(damage), plan: Box::new(plan) }
+                    }
+                    _ => locked_error(locked),
+                });
+            }
+        };
     }
 
     observer.downloaded(file).map_err(|source| ReplayError::stopped(file, source))?;
     let (mut replayed, mismatch) = replay_logs(store, catalog, &plan, disk.clone(), file, observer).await?;
-    // A damaged full backup may have been ahead of the last log object.
+    if locked.first().is_some_and(|(full, _)| replayed.restored.index < full.index) {
+        return Err(locked_error(locked));
+    }
+    for (full, error) in &locked {
+        observer.notify(Event::Damaged { object: &Name::Full(*full), error });
+    }
+
+    // A skipped full backup may have been ahead of the last log object.
     replayed.restored.is_short |= replayed.restored.index < first_choice;
     // It may also have been the only record of a run of `etcdutl auth`.
-    if first_damage.is_some() && has_root_user(disk, file)? {
+    let has_skipped = first_damage.is_some() || !locked.is_empty();
+    if has_skipped && has_root_user(disk, file)? {
         replayed.is_unverified = true;
         observer.notify(Event::Unverified { index: first_choice });
     }
@@ -211,6 +233,12 @@ pub async fn restore_observed(
         Some(mismatch) => Err(mismatch.into_error(file).into()),
         None => Ok(replayed),
     }
+}
+
+/// Returns the error for the first of these full backups. There must be at least one.
+fn locked_error(mut locked: Vec<(FullName, Damage)>) -> RestoreError {
+    let (full, damage) = locked.swap_remove(0);
+    RestoreError::Locked { object: Name::Full(full), damage: Box::new(damage) }
 }
 
 fn has_root_user(disk: Arc<dyn Disk>, file: &Path) -> Result<bool, ReplayError> {

@@ -19,6 +19,7 @@ use crate::support::s3::{Conditions, Fault, KEYS, S3};
 use crate::support::{FILE, Member, State, Step, state_of};
 
 const KEY: &str = "AGE-SECRET-KEY-1EGTZVFFV20835NWYV6270LXYVK2VKNX2MMDKWYKLMGR48UAWX40Q2P2LM0";
+const OTHER_RECIPIENT: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
 
 fn open(url: &str) -> Store {
     let variable =
@@ -386,6 +387,53 @@ async fn an_encrypted_archive_needs_its_key() {
     assert_eq!((&state, restored.is_short), (member.states.last().unwrap(), false));
     flip(&with_key, name).await;
     assert!(matches!(restore_to(&with_key, Target::Newest).await, Err(RestoreError::Damaged { .. })));
+}
+
+/// Stores a full backup that [`KEY`] does not open.
+async fn put_locked_full(store: &Store, index: u64) -> Name {
+    let name = Name::Full(FullName { encrypted: true, ..full_name(index, index as i64) });
+    let sealed = age::seal(&[OTHER_RECIPIENT.parse().unwrap()], b"database").unwrap();
+    store.put(&name, sealed.into()).await.unwrap();
+    name
+}
+
+#[tokio::test]
+async fn full_backups_for_another_key_are_skipped() {
+    for indexes in [&[13][..], &[10], &[10, 11, 12]] {
+        let (member, store) = shipped().await;
+        for index in indexes {
+            put_locked_full(&store, *index).await;
+        }
+
+        let store = store.with_identities(vec![KEY.parse().unwrap()]);
+        let (state, restored, skipped) = restore_to(&store, Target::Newest).await.unwrap();
+        assert_eq!((&state, restored.is_short, skipped.len()), (&member.states[12], false, indexes.len()));
+    }
+}
+
+#[tokio::test]
+async fn a_restore_asks_for_the_key_of_a_full_backup_that_it_cannot_replace() {
+    for (case, indexes, keys, deleted) in [
+        ("ahead of the log", &[14][..], &[KEY][..], vec![]),
+        ("after a gap", &[13], &[KEY], vec![Name::Log(log_name(0, 10, 11))]),
+        ("the only one", &[13], &[KEY], vec![Name::Full(full_name(1, 1)), Name::Full(full_name(9, 9))]),
+        ("too many", &[10, 11, 12, 13], &[KEY], vec![]),
+        ("no key at all", &[13], &[], vec![]),
+    ] {
+        let (_, store) = shipped().await;
+        let mut newest = None;
+        for index in indexes {
+            newest = Some(put_locked_full(&store, *index).await);
+        }
+        for name in &deleted {
+            store.delete(name).await.unwrap();
+        }
+
+        let store = store.with_identities(keys.iter().map(|key| key.parse().unwrap()).collect());
+        let error = restore_to(&store, Target::Newest).await.unwrap_err();
+        let RestoreError::Locked { object, .. } = error else { panic!("{case}: {error}") };
+        assert_eq!(Some(object), newest, "{case}");
+    }
 }
 
 /// Restores a plain and an encrypted archive written by version 0.1.0. `history.txt` lists revisions and the HashKV
