@@ -36,6 +36,11 @@ pub enum RequestError {
         size(*needed_bytes), size(*free_bytes)
     )]
     NoSpace { needed_bytes: u64, free_bytes: u64 },
+    #[error(
+        "--backup-encrypt-to of this member has no key in common with that of {shipper}, which uploads the changes. Give \
+         all members the same keys, then run etcdctl backup now again"
+    )]
+    OtherKeys { shipper: String },
     #[error(transparent)]
     NoMemory(io::Error),
     #[error("mkdir {}: {}", path.display(), types::os_reason(source))]

@@ -8,7 +8,7 @@ use interop::cluster::{Cluster, eventually};
 use interop::member::Member;
 use interop::programs::{root, subject_as};
 
-use super::{facts, run};
+use super::{expect, facts, run};
 use crate::backup::place::Place;
 use crate::backup::status::{OTHER_RECIPIENT, RECIPIENT, status, wait_error, wait_healthy};
 
@@ -153,6 +153,32 @@ fn the_member_that_uploads_knows_the_settings_of_the_others() -> anyhow::Result<
     let logs = cluster.members.iter().map(|member| std::fs::read_to_string(member.log_file()));
     ensure!(logs.collect::<Result<String, _>>()?.contains("the longest retention applies"));
     Ok(())
+}
+
+#[test]
+fn a_member_without_a_key_of_the_uploading_member_takes_no_full_backup() -> anyhow::Result<()> {
+    let (place, program) = (Place::directory()?, subject_as("3.7"));
+    let mut cluster = Cluster::start_with(&[&program; 3], &["--backup-url", &place.url], |_, member| {
+        member.set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", RECIPIENT)]);
+        Ok(())
+    })?;
+    cluster.members.iter().try_for_each(wait_healthy)?;
+    let name = status(&cluster.members[0])?.shipper_name;
+    let shipper: usize = name.trim_start_matches('n').parse()?;
+    let (changed, unchanged) = ((shipper + 1) % 3, (shipper + 2) % 3);
+
+    cluster.members[changed].set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", OTHER_RECIPIENT)]);
+    restart(&mut cluster.members[changed], &[])?;
+    let refusal = expect(&cluster.members[changed], 1, "backup now")?;
+    ensure!(refusal.contains(&format!("no key in common with that of {name}")), "{refusal}");
+    run(&cluster.members[shipper], &["backup", "now"])?;
+    run(&cluster.members[unchanged], &["backup", "now"])?;
+
+    // During a rotation, a member has both keys.
+    let both = format!("{OTHER_RECIPIENT},{RECIPIENT}");
+    cluster.members[changed].set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", &both)]);
+    restart(&mut cluster.members[changed], &[])?;
+    run(&cluster.members[changed], &["backup", "now"]).map(drop)
 }
 
 #[test]
