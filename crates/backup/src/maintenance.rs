@@ -201,8 +201,8 @@ pub async fn due(
     Ok(gone)
 }
 
-/// Returns the marks that cannot be restored once `gone` is deleted. Sends no requests unless `gone` includes a full
-/// backup.
+/// Returns the marks that cannot be restored once `gone` is deleted. Sends no requests unless the deletion changes
+/// what can be restored, which that of merged log objects does not.
 async fn lost_marks(
     store: &Store,
     catalog: &Catalog,
@@ -210,14 +210,18 @@ async fn lost_marks(
     policy: &Policy,
     now: Moment,
 ) -> Result<Vec<Name>, StoreError> {
-    let Some(window) = policy.window.filter(|_| gone.iter().any(|name| matches!(name, Name::Full(_)))) else {
+    let Some(window) = policy.window.filter(|_| !gone.is_empty()) else {
         return Ok(Vec::new());
     };
+    let mut left = catalog.clone();
+    left.forget_all(gone);
+    if catalog.restorable_lines().all(|line| left.runs(line) == catalog.runs(line)) {
+        return Ok(Vec::new());
+    }
+
     // Delete only marks that are older than the retention window. A newer mark that cannot be restored now may become
     // restorable when a full backup that is still uploading finishes.
     let start = Moment(capped_now(catalog, now).0.saturating_sub(window.as_millis() as u64));
-    let mut left = catalog.clone();
-    gone.iter().filter(|name| matches!(name, Name::Full(_))).for_each(|name| left.forget(name));
     let mut lost = Vec::new();
     for name in &catalog.marks {
         let object = Name::Mark(name.clone());
@@ -306,9 +310,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_mark_expires_with_its_point() {
+        // The marks lie between the full backups, so keeping those does not keep the marks restorable.
+        for (keep, fulls) in [("", 5), ("daily=2", 7), ("daily=30", 9)] {
+            check_marks_after_pruning(keep, fulls).await;
+        }
+    }
+
+    /// Prunes nine days, each with a full backup and a mark, to three days. `fulls` full backups must remain.
+    async fn check_marks_after_pruning(keep: &str, fulls: usize) {
         const DAY: u64 = 24 * 3600 * 1000;
         let store = Store::in_memory();
-        let policy = Policy::parse("3d", "").unwrap();
+        let policy = Policy::parse("3d", keep).unwrap();
         // The in-memory storage uses the real clock, so days are counted back from today.
         let today = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap() / DAY;
         let time = |day: u64| Moment((today - 9 + day) * DAY);
@@ -333,6 +345,6 @@ mod tests {
         let named = |catalog: &Catalog| catalog.marks.iter().map(ToString::to_string).collect::<Vec<_>>();
         let expected = ["day-5", "day-6", "day-7", "day-8", "day-9"];
         assert_eq!(named(&store.catalog().await.unwrap()), expected);
-        assert_eq!((left.all_fulls().len(), named(&left)), (5, expected.map(str::to_owned).to_vec()));
+        assert_eq!((left.all_fulls().len(), named(&left)), (fulls, expected.map(str::to_owned).to_vec()));
     }
 }
