@@ -1,5 +1,9 @@
 //! Repairs a member's damaged files, if the result continues the data that the member had. This module connects a repair
 //! to the member's peers and backup archive.
+//!
+//! A starting member waits up to 30 seconds for a peer. A running member tries no repair if its key index takes
+//! more than a quarter of its memory limit. It postpones the restart while its next start would be refused or would
+//! lack a certificate, and it passes `/livez` during that restart.
 
 use std::io;
 use std::path::Path;

@@ -4,6 +4,9 @@
 //! namespace. No stopping, watchdog or status messages are sent. If the environment variable is not set, nothing is
 //! sent, but both log records are still written. A long start also sends `EXTEND_TIMEOUT_USEC`.
 //!
+//! The timeout is extended for up to an hour while the member reads or writes over 3.2 MiB per second, and during a
+//! repair until that is done. This works in any unit of `Type=notify`.
+//!
 //! Source: behaviour of etcd 3.7 `server/etcdmain/main.go`; sd_notify(3).
 
 use std::ffi::{OsStr, OsString};

@@ -2,6 +2,9 @@
 //!
 //! The replay pauses while a snapshot is downloaded, and then continues exactly to that snapshot's index. The member is
 //! asked only for its status and for snapshots. It is never asked for a hash, which would block its writes.
+//!
+//! A gap occurs if the member purges a segment before the trial has read it, or receives a snapshot from the
+//! leader. The trial then continues from a new snapshot, and ends at the third gap.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -7,6 +7,9 @@
 //!
 //! A replay knows neither the offline changes to the database nor the flags of earlier runs, so its result is only a
 //! candidate. It reports the *ambiguous* entries, whose outcome depends on them.
+//!
+//! A replay from an empty database is impossible once a segment has been purged, and after a restore, a snapshot
+//! from the leader, or a repair of the WAL.
 
 use apply::FatalApplyError;
 use apply::replay::{Replayer, Settings};

@@ -7,6 +7,9 @@
 //!
 //! A [`Cluster`] is plain data, and nothing here does I/O. Unlike in a doctor check, an unknown fact never counts as
 //! good. Observe with [`crate::gather::probe`] before an action. [`crate::gather::glance`] is enough for the rest.
+//!
+//! A member is stalled if a WAL write has been pending for over 0.5 seconds, or a database commit for over 3
+//! seconds.
 
 mod adapter;
 #[cfg(test)]

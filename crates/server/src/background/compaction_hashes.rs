@@ -5,6 +5,9 @@
 //! retcd member asks for the hash of an earlier compaction, once the peer has applied the latest one.
 //!
 //! A difference is only reported. It raises no alarm and quarantines no member.
+//!
+//! Compactions to revisions from before the member's start are ignored, because they cover none of its writes. An
+//! agreement expires after an hour.
 
 use std::time::Duration;
 

@@ -7,6 +7,9 @@
 //! | A WAL segment | Nothing is lost yet. The member starts a new segment, saves a Raft snapshot in it, and takes the damaged one out of the WAL |
 //!
 //! No failure here stops the member.
+//!
+//! On a damaged member that is not quarantined, a read that needs the page fails with `Unavailable`, and a watch
+//! that needs it is cancelled after 10 seconds.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};

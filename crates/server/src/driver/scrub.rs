@@ -5,6 +5,10 @@
 //! a scrub is due. A segment is reported only after its second failure, because the report starts a repair.
 //!
 //! None of this is needed to serve requests, so no error here stops the member.
+//!
+//! A scrub reads about 1.3 MB per second, or more if the interval requires it. Apart from the scrub, a page is
+//! verified at startup, on its first use in each period of 30 seconds, and whenever it is rewritten, moved or
+//! copied. A read error (`EIO`) counts as damage until the page can be read again.
 
 use std::collections::BTreeSet;
 use std::io;

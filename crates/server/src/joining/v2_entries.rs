@@ -6,6 +6,9 @@
 //! conditions hold. First, the cluster may contain a 3.4 member. Second, some member runs or emulates etcd 3.5 or
 //! older, so v2 entries are to be expected in this cluster anyway.
 //!
+//! etcd 3.7.1 panics on the v2 entries that etcd 3.5 leaves in the WAL. etcd 3.7.4 skips those that hold member
+//! attributes or the cluster version. retcd reads all of them.
+//!
 //! **Source**: etcd 3.5 `server/etcdserver/server.go`: `publish` and `updateClusterVersionV2`.
 
 use membership::Attributes;

@@ -1,4 +1,6 @@
 //! Finds out which members are damaged, and sends a damaged peer this member's database.
+//!
+//! The database is sent only if the request names a member that reports damage or does not answer.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! Manages the file that holds the password of [`auth::recovery`]. A member writes the file when it starts in recovery
 //! mode. The password is valid only while that member runs, and the next start removes the file.
+//!
+//! `etcdctl` uses the password even if it presents a client certificate. With `--auth-recovery=on`, a local caller
+//! needs no password, but one with a client certificate keeps only that user's permissions.
 
 use std::io;
 use std::path::Path;

@@ -4,6 +4,13 @@
 //! work on a copy of the member's files. The peers receive only read requests.
 //!
 //! The warnings of those steps are captured from the server log, so no member may be running in the same process.
+//!
+//! Whatever fails a start is a blocker. So are these, with which a member might start: a compatibility version that
+//! is not the cluster version, a downgrade in progress, a directory that is empty, damaged or holds v2 keys, an
+//! expired certificate, an unusable CA file or CRL, and `--force-new-cluster`. So is a peer that does not answer,
+//! belongs to another cluster, does not know this member, or runs an unsafe patch release.
+//!
+//! A member that fails the initial corruption check would not restart with etcd either.
 
 mod behaviour;
 mod cluster;

@@ -1,4 +1,6 @@
 //! Checks that the listen addresses can be bound once the running member has stopped. No listener is opened.
+//!
+//! A port of the running member is assumed to become free on every address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,6 +1,8 @@
 //! Estimates how much of a linearizable read on the leader is spent in the network.
 //!
 //! The estimate comes from pings, not from the fastest read, so that a lasting lag is not taken for distance.
+//!
+//! Network round trips of up to 250 ms do not count as lag.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
