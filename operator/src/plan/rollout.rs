@@ -82,7 +82,10 @@ pub(super) fn roll(world: &World, constraints: &Constraints) -> Option<Decision>
         }
 
         let stay_down = away.iter().all(|peer| world.member_of(peer).is_some_and(Member::is_overdue));
-        remaining.retain(|(_, _, peer)| stay_down && peer.serves && safety::is_allowed(world, &peer.name));
+        // The status advises `allow-stop` to repeat a trial, which is not worth a quorum.
+        remaining.retain(|(member, _, peer)| {
+            stay_down && peer.serves && is_outdated(world, member) && safety::is_allowed(world, &peer.name)
+        });
         if remaining.is_empty() {
             return Some(Decision::Hold(doing));
         }

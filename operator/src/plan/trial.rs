@@ -2,8 +2,8 @@
 //!
 //! - A *trial* begins when a serving voter is stopped for a change. `status.lastMove` names that member. A restart with
 //!   unchanged settings needs no trial, and the repair of a member that was already failing is none.
-//! - It ends when the member has been ready for [`TRIAL_PERIOD`], when the member is removed, or when the change is
-//!   reverted.
+//! - It ends when the member has been ready with the spec for [`TRIAL_PERIOD`], when the member is removed, or when the
+//!   change is reverted.
 //! - Until then, no other voter gives up settings with which it has served, unless the user sets `allow-stop`. That
 //!   voter then takes over the trial. A corrected spec goes to the member on trial.
 //! - After an OOM kill with the settings of the spec, the change waits for another spec. `allow-stop` gives the killed
@@ -110,7 +110,10 @@ fn is_over(world: &World, tried: &Member) -> bool {
     let is_recorded = world.noted.last_move.as_ref().is_some_and(|last| last.trial.is_some());
     let has_proved_spec = is_recorded && !is_spec_new(world, tried);
 
-    has_proved_spec || (ready_for(tried) >= TRIAL_PERIOD && world.serves(tried))
+    // A deleted pod returns with its earlier settings, which prove nothing about the spec.
+    let has_worked =
+        ready_for(tried) >= TRIAL_PERIOD && world.serves(tried) && has_settings_of_spec(world, tried);
+    has_proved_spec || has_worked
 }
 
 /// Returns the member on trial, if the failing `voter` must keep its settings because of it.

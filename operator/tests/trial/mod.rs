@@ -248,6 +248,35 @@ fn allow_stop_repeats_a_trial_after_an_oom_kill() {
 }
 
 #[test]
+fn a_trial_is_not_repeated_at_the_cost_of_the_quorum() {
+    let mut cluster = settled(3);
+    cluster.sim.edit();
+    cluster.turns(8);
+    cluster.sim.kill_for_memory("demo-2", 2);
+    cluster.turns(10);
+    cluster.sim.lose_pod("demo-3");
+    cluster.sim.away.push("demo-3".to_owned());
+    cluster.turns(30);
+
+    let pod = cluster.sim.pod_of("demo-2");
+    cluster.sim.allowed_stops.push("demo-2".to_owned());
+    cluster.turns(30);
+    assert_eq!(cluster.sim.pod_of("demo-2"), pod);
+}
+
+/// The deleted pod was ready with its earlier settings, which ended the trial. A crashed voter then got the faulty spec.
+#[test]
+fn deleting_the_pod_of_a_failed_trial_gives_the_spec_to_no_other_member() {
+    let mut cluster = stuck(3, Stage::Fails(PodFailureKind::Crash));
+    cluster.sim.crash_for("demo-1", 200);
+    cluster.turns(5);
+
+    cluster.sim.lose_pod("demo-2");
+    cluster.turns(60);
+    assert_eq!(["demo-1", "demo-3"].map(|name| cluster.sim.settings_of(name)), [Some(0), Some(0)]);
+}
+
+#[test]
 fn a_bad_edit_during_an_outage_is_stalled_until_it_is_reverted() {
     for (stage, size) in STAGES.into_iter().flat_map(|stage| [(stage, 3), (stage, 5)]) {
         let mut cluster = in_outage(size, size);
