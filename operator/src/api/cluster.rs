@@ -745,7 +745,7 @@ pub struct Accounts {
     /// of data from that time does not bring them back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmarked_users: Option<Vec<String>>,
-    /// The users in restored data that are not in spec.auth, and may have been removed from it.
+    /// The users that are not in spec.auth, and may have been removed from it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed_users: Vec<String>,
 }

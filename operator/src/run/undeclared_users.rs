@@ -3,6 +3,9 @@
 //! Ownership is stored with the data: each declared user has the empty role [`MANAGED`]. Root gets it last, which shows
 //! that all others have it. Data from before release 0.9.0 has no such marks. There the operator knows only the names in
 //! its status, and it reports any other user of restored data, because that may be a removed one.
+//!
+//! Without `status.accounts`, a mark may come from another cluster, or from before `spec.auth` was removed. Such users are
+//! only reported.
 
 use client::Client;
 use client::proto::etcdserverpb as pb;
@@ -44,9 +47,11 @@ impl Evidence<'_> {
         };
         let has_unknown_origin = self.is_restored && !is_same_data && !self.has_marks;
 
-        if has_role(MANAGED) || was_declared {
+        let has_applied_accounts = !self.applied.from.is_empty();
+
+        if (has_role(MANAGED) && has_applied_accounts) || was_declared {
             Verdict::Delete
-        } else if has_role(UNCONFIRMED) || has_unknown_origin {
+        } else if has_role(MANAGED) || has_role(UNCONFIRMED) || has_unknown_origin {
             Verdict::Report
         } else {
             Verdict::Keep
@@ -78,6 +83,9 @@ pub(super) async fn delete_removed(
                 let request =
                     pb::AuthUserGrantRoleRequest { user: user.clone(), role: UNCONFIRMED.to_owned() };
                 client.call(request).await.map_err(failed)?;
+
+                let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: MANAGED.to_owned() };
+                tolerate(client.call(request).await, &["role is not granted to the user"])?;
                 unconfirmed.push(user);
             }
             Verdict::Keep => {}
@@ -113,7 +121,7 @@ pub(super) fn problem(cluster: &EtcdCluster) -> Option<Problem> {
     }
 
     let message = format!(
-        "The restored data has users that are not in spec.auth, and may have been removed from it: {users:?}. They can \
+        "The cluster has users that are not in spec.auth, and may have been removed from it: {users:?}. They can \
          log in. Next: as root, run `etcdctl user delete NAME` for each one that must not, and `etcdctl user revoke-role \
          NAME {UNCONFIRMED}` for each one that you keep"
     );

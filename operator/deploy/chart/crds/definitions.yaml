@@ -1950,7 +1950,7 @@ spec:
                     description: The Secret that holds the password of root.
                     type: string
                   unconfirmedUsers:
-                    description: The users in restored data that are not in spec.auth, and may have been removed from it.
+                    description: The users that are not in spec.auth, and may have been removed from it.
                     items:
                       type: string
                     type: array

@@ -138,13 +138,23 @@ async fn a_removed_user_stays_removed_after_a_restore() {
     cluster.declare(&["app"]).await;
     assert_eq!(cluster.names(), ["app", "manual", "root"]);
 
-    // The second restore is that of a re-created cluster.
-    for status in [json!({}), json!({"accounts": null})] {
-        cluster.server.change("etcdclusters", "demo", &json!({"status": status}));
-        cluster.restore(&backup).await;
+    cluster.restore(&backup).await;
+    assert_eq!(cluster.names(), ["app", "manual", "root"]);
+    assert_eq!(cluster.report().await, None);
+}
 
-        assert_eq!(cluster.names(), ["app", "manual", "root"]);
-        assert_eq!(cluster.report().await, None);
+/// After `spec.auth` was removed, setting only `rootSecret` again deleted every user that had once been declared.
+#[tokio::test]
+async fn marked_users_are_only_reported_if_the_operator_has_no_record_of_accounts() {
+    for is_restored in [false, true] {
+        let cluster = Cluster::new(&["app"]).await;
+        let status = json!({"accounts": null, "epoch": if is_restored { 2 } else { 1 }});
+        cluster.server.change("etcdclusters", "demo", &json!({"status": status}));
+
+        cluster.declare(&[]).await;
+        cluster.declare(&["new"]).await;
+        assert_eq!(cluster.names(), ["app", "new", "root"]);
+        assert!(cluster.report().await.is_some_and(|text| text.contains(r#"["app"]"#)));
     }
 }
 
