@@ -84,7 +84,8 @@ pub(super) fn roll(world: &World, constraints: &Constraints) -> Option<Decision>
         let stay_down = away.iter().all(|peer| world.member_of(peer).is_some_and(Member::is_overdue));
         // The status advises `allow-stop` to repeat a trial, which is not worth a quorum.
         remaining.retain(|(member, _, peer)| {
-            stay_down && peer.serves && is_outdated(world, member) && safety::is_allowed(world, &peer.name)
+            let needs_spec = is_outdated(world, member) && !trial::has_failed(world, member);
+            stay_down && peer.serves && needs_spec && safety::is_allowed(world, &peer.name)
         });
         if remaining.is_empty() {
             return Some(Decision::Hold(doing));

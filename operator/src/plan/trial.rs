@@ -2,10 +2,11 @@
 //!
 //! - A *trial* begins when a serving voter is stopped for a change. `status.lastMove` names that member. A restart with
 //!   unchanged settings needs no trial, and the repair of a member that was already failing is none.
-//! - It ends when the member has been ready with the spec for [`TRIAL_PERIOD`], when the member is removed, or when the
-//!   change is reverted.
+//! - It ends when the member has been ready for [`TRIAL_PERIOD`], when the member is removed, or when the change is
+//!   reverted. Readiness with earlier settings ends it too: while another voter is down, the member cannot be restarted
+//!   with the spec, and that voter would wait for ever.
 //! - Until then, no other voter gives up settings with which it has served, unless the user sets `allow-stop`. That
-//!   voter then takes over the trial. A corrected spec goes to the member on trial.
+//!   voter then takes over the trial. A corrected spec goes to the member on trial. A new member always gets the spec.
 //! - After an OOM kill with the settings of the spec, the change waits for another spec. `allow-stop` gives the killed
 //!   member a new pod instead. Kubernetes remembers only a container's last exit, so another failure erases the kill.
 //! - While a quorum serves, restores and promotions wait too, because they stop all members for one with the spec.
@@ -110,10 +111,7 @@ fn is_over(world: &World, tried: &Member) -> bool {
     let is_recorded = world.noted.last_move.as_ref().is_some_and(|last| last.trial.is_some());
     let has_proved_spec = is_recorded && !is_spec_new(world, tried);
 
-    // A deleted pod returns with its earlier settings, which prove nothing about the spec.
-    let has_worked =
-        ready_for(tried) >= TRIAL_PERIOD && world.serves(tried) && has_settings_of_spec(world, tried);
-    has_proved_spec || has_worked
+    has_proved_spec || (ready_for(tried) >= TRIAL_PERIOD && world.serves(tried))
 }
 
 /// Returns the member on trial, if the failing `voter` must keep its settings because of it.
@@ -130,7 +128,8 @@ pub(super) fn blocking_repair<'a>(world: &'a World, voter: &Member) -> Option<&'
 
 /// Returns why the serving `voter` must keep its settings.
 pub(super) fn restart_obstacle(world: &World, voter: &Member) -> Option<String> {
-    if has_settings_of_spec(world, voter) || safety::is_allowed(world, &voter.name) {
+    let tries_nothing = has_settings_of_spec(world, voter) || !is_spec_new(world, voter);
+    if tries_nothing || safety::is_allowed(world, &voter.name) {
         return None;
     }
 
@@ -176,7 +175,14 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
     let is_in_doubt = |voter: &&Member| {
         has_failed(world, voter) || (has_unproven_settings(world, voter) && has_node(voter))
     };
-    let Some(awaited) = member(world).or_else(|| voters(world).find(is_in_doubt)) else { return decision };
+    // A learner has a new volume and the spec, just as the restored member would.
+    let is_unproven_learner = |member: &&Member| {
+        world.peer(member).is_some_and(|peer| peer.learner) && has_unproven_settings(world, member)
+    };
+    let awaited = member(world)
+        .or_else(|| voters(world).find(is_in_doubt))
+        .or_else(|| world.current().find(is_unproven_learner));
+    let Some(awaited) = awaited else { return decision };
 
     let text = format!(
         "the serving members are not stopped yet, because {}. Next: wait, or revert the change to the spec",

@@ -249,31 +249,69 @@ fn allow_stop_repeats_a_trial_after_an_oom_kill() {
 
 #[test]
 fn a_trial_is_not_repeated_at_the_cost_of_the_quorum() {
+    for restarts in [0, 1] {
+        let mut cluster = settled(3);
+        cluster.sim.edit();
+        cluster.turns(8);
+        cluster.sim.kill_for_memory("demo-2", 2);
+        cluster.turns(10);
+        cluster.sim.lose_pod("demo-3");
+        cluster.sim.away.push("demo-3".to_owned());
+        cluster.turns(30);
+
+        let pod = cluster.sim.pod_of("demo-2");
+        cluster.sim.restarts += restarts;
+        cluster.sim.allowed_stops.push("demo-2".to_owned());
+        cluster.turns(30);
+        assert_eq!(cluster.sim.pod_of("demo-2"), pod);
+    }
+}
+
+/// The deleted pod returns with its earlier settings, and cannot be restarted while another voter is down.
+#[test]
+fn deleting_the_pod_on_trial_does_not_keep_the_spec_from_a_crashed_voter() {
     let mut cluster = settled(3);
     cluster.sim.edit();
     cluster.turns(8);
-    cluster.sim.kill_for_memory("demo-2", 2);
-    cluster.turns(10);
-    cluster.sim.lose_pod("demo-3");
-    cluster.sim.away.push("demo-3".to_owned());
-    cluster.turns(30);
+    cluster.sim.crash_for("demo-1", 200);
+    cluster.sim.lose_pod("demo-2");
 
-    let pod = cluster.sim.pod_of("demo-2");
-    cluster.sim.allowed_stops.push("demo-2".to_owned());
-    cluster.turns(30);
-    assert_eq!(cluster.sim.pod_of("demo-2"), pod);
+    cluster.turns(40);
+    assert_eq!(cluster.sim.settings_of("demo-1"), Some(1));
+    cluster.converge();
 }
 
-/// The deleted pod was ready with its earlier settings, which ended the trial. A crashed voter then got the faulty spec.
 #[test]
-fn deleting_the_pod_of_a_failed_trial_gives_the_spec_to_no_other_member() {
-    let mut cluster = stuck(3, Stage::Fails(PodFailureKind::Crash));
-    cluster.sim.crash_for("demo-1", 200);
-    cluster.turns(5);
+fn a_restore_waits_for_the_failing_replacement_of_the_member_on_trial() {
+    for stage in [Stage::Fails(PodFailureKind::Crash), Stage::Waits] {
+        let mut cluster = stuck(3, stage);
+        cluster.sim.delete_claim("demo-2");
+        cluster.turns(20);
 
-    cluster.sim.lose_pod("demo-2");
-    cluster.turns(60);
-    assert_eq!(["demo-1", "demo-3"].map(|name| cluster.sim.settings_of(name)), [Some(0), Some(0)]);
+        cluster.sim.order(Source::Archive);
+        assert!(
+            cluster.turns(40).restore.is_some_and(|text| text.contains("revert the change")),
+            "{stage:?}"
+        );
+        assert!(cluster.sim.has_quorum() && cluster.sim.world().epoch() == 1);
+
+        cluster.sim.template = 0;
+        cluster.converge();
+    }
+}
+
+#[test]
+fn an_earlier_oom_kill_does_not_hold_a_revert() {
+    let mut cluster = settled(3);
+    cluster.sim.kill_for_memory("demo-3", 2);
+    cluster.turns(20);
+    cluster.sim.edit();
+    cluster.turns(8);
+    assert_eq!(settings(&mut cluster), "010");
+
+    cluster.sim.template = 0;
+    assert_eq!(cluster.turns(20).stalled(), None);
+    assert_eq!(settings(&mut cluster), "000");
 }
 
 #[test]
