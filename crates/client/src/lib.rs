@@ -39,6 +39,13 @@
 //! A failed call is retried only if that cannot apply a write twice. If a write fails with a timeout or a connection
 //! error, it may or may not have been applied.
 //!
+//! Behind HAProxy or nginx, the default limits of the load balancer are enough.
+//!
+//! # Logging
+//!
+//! The client emits `tracing` events. `WARN` reports a failed connection, another cluster, and why a session or a lock was
+//! lost. `INFO` reports connections and resumed watches, and `DEBUG` each retry.
+//!
 //! # Dropping a future
 //!
 //! Every future can be dropped, for example by `tokio::select!`. Unless its method says otherwise, that cancels the

@@ -7,6 +7,13 @@
 //!
 //! In a closed loop, a client sends its next operation when the previous one is answered, and only operations that
 //! complete inside the window `[start, end)` are counted. For the open loop, see [`pace`].
+//!
+//! This load gives a new member the database of the worked example in `docs/operate/sizing.md`:
+//!
+//! ```text
+//! cargo run --release -p bench -- load put --keys 100000 --key-size 64 --value-size 4000 --sequential \
+//!   --rate 2000 --seconds 80 --warmup 0 --clients 100 --connections 4
+//! ```
 
 mod calls;
 mod client_loop;

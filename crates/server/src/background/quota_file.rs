@@ -1,6 +1,7 @@
 //! Reloads the quota when the configuration file changes, so that an administrator who runs out of space need not
 //! restart the members. Changes to all other settings in the file need a restart. A lowered quota is ignored if the
-//! data already exceed it.
+//! data already exceed it. So is a value that is missing or 0. The member then logs a warning, and keeps the old quota
+//! until it restarts.
 
 use std::time::{Duration, SystemTime};
 

@@ -3,6 +3,9 @@
 //! Reads and writes continue during a defragmentation, so clients need not avoid the member. The feature gate
 //! `StopGRPCServiceOnDefrag` exists for load balancers that were set up for etcd, which does block.
 //!
+//! A change of the membership during a defragmentation does make the member wait. The old file takes disk space for as
+//! long as a snapshot is being downloaded from it.
+//!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/{maintenance,health}.go`.
 
 use std::path::Path;

@@ -7,6 +7,8 @@
 //! - The caller is identified before the action, which may delete the caller or disable authentication.
 //! - An [`Action`] that is dropped still writes its record, because a proposal outlives a call that has timed out.
 //! - Only those actions of an authenticated root that have or may have succeeded bypass the [`limits`].
+//! - The address is that of the connection, so all clients of a proxy share one limit. `X-Forwarded-For` is ignored,
+//!   because any client can set it.
 //!
 //! Administrative methods are wrapped by [`record`] in `dispatch.rs`. Writes of keys are inspected just before they are
 //! proposed ([`Action::of_write`]), so the Lock and Election services cannot change a quota rule unrecorded either.
