@@ -15,6 +15,9 @@
 //!
 //! Cluster IDs do not distinguish timelines: a cluster that is restored with its old member names has its old ID, and its
 //! first entries are the same. Entries are therefore compared by fingerprint, which works because request IDs are unique.
+//!
+//! A new timeline also needs acceptance if its member joined while the backup was failing, and could not check the
+//! archive.
 
 use std::collections::BTreeMap;
 

@@ -14,6 +14,9 @@
 //! - A holder may reach the object storage while it is partitioned from its cluster. It then renews its record without
 //!   making progress. After 30 seconds of that, a member that [is in contact](Claim::set_in_contact) with the cluster takes
 //!   over. A holder that is in contact but uploads slowly gets ten minutes.
+//!
+//! A member without `--backup-encrypt-to` does not take over from one that encrypts. Members that have no
+//! encryption key in common report an error, unless their credentials cannot overwrite objects.
 
 use std::ops::RangeBounds;
 use std::time::{Duration, SystemTime};

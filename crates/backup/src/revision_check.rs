@@ -1,5 +1,8 @@
 //! Compares a replay with the revisions that the live member recorded in the chunk headers. They differ if the member's
 //! database was changed outside the Raft log, and no full backup holds that change.
+//!
+//! A result that can be neither confirmed nor refuted is reported as not verified, but is no failure, because a
+//! client that forgot its credentials leaves the same trace.
 
 use std::io;
 use std::path::Path;

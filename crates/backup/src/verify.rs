@@ -2,6 +2,9 @@
 //! full backup comes directly from a member's database, so it matches the replayed state only if both are intact.
 //!
 //! A full backup that differs only in what `etcdutl auth` changes offline starts a new run.
+//!
+//! With a `--backup-interval` above one minute, a gap can be reported before the newest full backup until the next
+//! upload. A verification needs the private keys of all full backups.
 
 use std::path::Path;
 use std::sync::Arc;

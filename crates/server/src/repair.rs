@@ -4,6 +4,8 @@
 //! A starting member waits up to 30 seconds for a peer. A running member tries no repair if its key index takes
 //! more than a quarter of its memory limit. It postpones the restart while its next start would be refused or would
 //! lack a certificate, and it passes `/livez` during that restart.
+//!
+//! The member also postpones the restart while it knows no leader.
 
 use std::io;
 use std::path::Path;

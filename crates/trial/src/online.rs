@@ -5,6 +5,9 @@
 //!
 //! A gap occurs if the member purges a segment before the trial has read it, or receives a snapshot from the
 //! leader. The trial then continues from a new snapshot, and ends at the third gap.
+//!
+//! The trial is inconclusive if the member is down for more than a minute. A write through the v2 API counts as a
+//! difference.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

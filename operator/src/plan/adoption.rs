@@ -1,4 +1,8 @@
 //! Checks that the new members can take over from an adopted StatefulSet without changing what its clients get.
+//!
+//! An adoption waits while `flags` lacks a setting of the old pods, a database exceeds 90 % of the new quota or
+//! half of `storage.size`, an alarm is active, or an old member runs a patch release whose data can diverge from
+//! retcd's.
 
 use super::step::{Why, doing};
 use super::world::{DEFAULT_QUOTA_BYTES, Peer, Roster, World};

@@ -1,5 +1,8 @@
 //! Protects the data on terminating PVCs. Kubernetes deletes such a volume as soon as its pod is gone, so stopping the
 //! pod is a deletion.
+//!
+//! While the cluster has a quorum, such members are replaced one at a time. A restore or a promotion is refused
+//! while the data depends on them.
 
 use super::safety;
 use super::world::{Member, Volume, World};

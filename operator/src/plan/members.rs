@@ -11,6 +11,9 @@
 //! 1. [`mark_leaving`] records the decision in its EtcdMember.
 //! 2. [`remove_from_list`] removes it from the member list.
 //! 3. [`delete_objects`] deletes its pod, its PVC and its EtcdMember.
+//!
+//! If anti-affinity leaves no node for a replacement, a cluster of three or more removes the old member first. A
+//! member that reports damage with new settings is not replaced until those are reverted.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //!
 //! While a cluster is serving, a restore from an archive fails if it would have to wait for another restore or for an
 //! archive to be configured. If it ran later, it would roll back the writes that were acknowledged in the meantime.
+//!
+//! A restore that cannot start expires after ten minutes, or after an hour if the cluster is unavailable. It never
+//! expires during `QuorumLost` or `DataLost`. Without a quorum, an unreadable archive is retried.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! The reasons not to continue a migration, beside those of [`crate::state`].
+//!
+//! The voters must give the same member list. No alarm may be active, no downgrade in progress, and no link broken.
+//! Every member must run or emulate the cluster version, and no etcd member that stays may have an unsafe patch
+//! release.
 
 use super::{Goal, Product, Status, minor};
 use crate::cause::Section;

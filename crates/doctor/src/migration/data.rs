@@ -2,6 +2,8 @@
 //!
 //! A large etcd member is never asked for a hash, because it blocks its writes meanwhile. The evidence is then what the
 //! retcd members report about the hashes of recent compactions.
+//!
+//! A large cluster with only etcd members is therefore not compared.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

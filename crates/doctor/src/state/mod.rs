@@ -10,6 +10,9 @@
 //!
 //! A member is stalled if a WAL write has been pending for over 0.5 seconds, or a database commit for over 3
 //! seconds.
+//!
+//! A probe first commits a Raft entry that changes no data, to reveal stalled disks. The operator does that at
+//! least every 30 seconds while it wants to stop a member.
 
 mod adapter;
 #[cfg(test)]

@@ -4,6 +4,9 @@
 //! quarantined. If a stop causes an election, all links between the other voters must be known. `--allow-downtime`
 //! does not apply to a replacement. A NOSPACE alarm does not prevent a restart, which may be needed to raise the
 //! quota.
+//!
+//! A restart also needs a member that expects no refusal. A rollback needs a healthy member with a quota of which
+//! every retcd member's file takes less than 90 %.
 
 use serde::Serialize;
 use types::quorum;

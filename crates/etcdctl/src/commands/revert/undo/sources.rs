@@ -1,5 +1,8 @@
 //! Opens and searches the sources of old values: a new snapshot, those of earlier searches, those that
 //! the flags name, and the cluster's archive.
+//!
+//! A source that contradicts the cluster is not used. A search cannot always tell that a file is from before a
+//! restore.
 
 use std::path::{Path, PathBuf};
 
