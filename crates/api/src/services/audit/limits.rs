@@ -4,6 +4,7 @@
 //! |---|---|---|---|
 //! | Action | IP address and method | 1,000 | One per second |
 //! | Failure | IP address and method | 1,000 | One per second |
+//! | Interruption | IP address and method | 1,000 | One per second |
 //! | Refusal | IP address | 1 | One per minute |
 //!
 //! So an application that deletes ranges all the time hides neither another machine's deletions nor its own snapshot. Each
@@ -25,6 +26,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(60);
 
 static ACTIONS: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
 static FAILURES: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
+static INTERRUPTIONS: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
 static REFUSALS: Mutex<Limiter> = Mutex::new(Limiter::new(1, Duration::from_secs(60)));
 
 #[derive(Clone, Copy)]
@@ -33,6 +35,8 @@ pub(super) enum Class {
     Action,
     /// The action has certainly had no effect. Such calls must not use up the limit of those that had one.
     Failure,
+    /// The action may have had an effect. Any user can cause such calls with a short deadline, even without permission.
+    Interruption,
     Refusal,
 }
 
@@ -43,6 +47,9 @@ pub(super) fn admit(class: Class, address: Option<SocketAddr>, method: &str) -> 
         Class::Unlimited => return true,
         Class::Action => (&ACTIONS, Some(method.to_owned()), "dropped records of client actions"),
         Class::Failure => (&FAILURES, Some(method.to_owned()), "dropped records of failed client actions"),
+        Class::Interruption => {
+            (&INTERRUPTIONS, Some(method.to_owned()), "dropped records of interrupted client actions")
+        }
         Class::Refusal => (&REFUSALS, None, "dropped records of refused client actions"),
     };
 

@@ -111,9 +111,10 @@ impl Action {
     }
 
     fn write(&self, class: Class, subject: Subject, reply: Option<&Reply>, result: &str) {
-        match subject {
-            Subject::Administration(target) => self.caller.write(class, &target, result),
-            Subject::Keys(writes) => {
+        match (subject, reply) {
+            (Subject::Administration(target), _) => self.caller.write(class, &target, result),
+            (Subject::Keys(writes), None) => self.caller.write(class, &writes.summary(), result),
+            (Subject::Keys(writes), Some(reply)) => {
                 writes.visit(reply, &mut |target| self.caller.write(class, &target, result))
             }
         }
@@ -202,17 +203,20 @@ impl Caller {
         let is_denied = matches!(error, Error::PermissionDenied | Error::AuthOldRevision);
 
         match (self.standing, subject) {
-            (Standing::Unknown, _) | (Standing::Restricted, Subject::Administration(_)) => Class::Refusal,
+            (Standing::Unknown, _) => Class::Refusal,
+            (Standing::Root, _) if may_have_taken_effect(error) => Class::Unlimited,
+            // A restricted user may have got the root role before the call was applied.
+            _ if may_have_taken_effect(error) => Class::Interruption,
+            (Standing::Restricted, Subject::Administration(_)) => Class::Refusal,
             (Standing::Restricted, Subject::Keys(_)) if is_denied => Class::Refusal,
-            _ if may_have_taken_effect(error) => self.class_of_success(),
             _ => Class::Failure,
         }
     }
 
     fn write(&self, class: Class, target: &Target, result: &str) {
         let (level, message) = match class {
-            Class::Unlimited | Class::Action | Class::Failure => (Level::Info, "client action"),
             Class::Refusal => (Level::Warn, "client action refused"),
+            _ => (Level::Info, "client action"),
         };
         let peer = &self.context.peer;
         // The client may append a query to the path.

@@ -171,14 +171,79 @@ impl Writes {
         }
     }
 
-    /// Visits the target of each operation that has taken effect. Without a reply, any of them may have.
-    pub(super) fn visit(&self, reply: Option<&Reply>, visit: &mut dyn FnMut(Target)) {
+    /// Visits the target of each operation that has taken effect.
+    pub(super) fn visit(&self, reply: &Reply, visit: &mut dyn FnMut(Target)) {
         let effect = match reply {
-            Some(Reply::DeleteRange(response)) => Effect::Deleted(response.deleted),
-            Some(Reply::Txn(response)) => Effect::Txn(response),
+            Reply::DeleteRange(response) => Effect::Deleted(response.deleted),
+            Reply::Txn(response) => Effect::Txn(response),
             _ => Effect::Unspecified,
         };
         visit_operation(&self.0, effect, visit);
+    }
+
+    /// Returns one target for a call without a reply, in which any operation may have taken effect. Several operations
+    /// are named by their number and by a range that covers them, because a transaction can have thousands.
+    pub(super) fn summary(&self) -> Target {
+        let mut writes = Vec::new();
+        collect_writes(&self.0, &mut writes);
+        if let [write] = writes[..] {
+            return write.target();
+        }
+
+        let key = writes.iter().map(|write| write.key).min().unwrap_or_default();
+        let ends = writes.iter().map(Write::end);
+        let range_end = ends.max_by_key(|end| (end == TO_LAST_KEY, end.clone())).unwrap_or_default();
+        let operation = if writes.iter().any(|write| write.range_end.is_some()) { "delete" } else { "put" };
+
+        Target::default().with("operation", operation).range(key, &range_end).with("operations", writes.len())
+    }
+}
+
+/// The `range_end` of a range that has no end.
+const TO_LAST_KEY: &[u8] = b"\0";
+
+/// A single operation that is recorded.
+#[derive(Clone, Copy)]
+struct Write<'a> {
+    key: &'a [u8],
+    /// `None` for a put.
+    range_end: Option<&'a [u8]>,
+}
+
+impl<'a> Write<'a> {
+    fn of(request: &'a Request) -> Option<Self> {
+        match request {
+            Request::RequestPut(put) if is_rule_key(&put.key) => {
+                Some(Self { key: &put.key, range_end: None })
+            }
+            Request::RequestDeleteRange(delete) if is_recorded_deletion(delete) => {
+                Some(Self { key: &delete.key, range_end: Some(&delete.range_end) })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the end of the keys that it changes, also if that is a single key.
+    fn end(&self) -> Vec<u8> {
+        match self.range_end {
+            Some(end) if !end.is_empty() => end.to_vec(),
+            _ => [self.key, b"\0"].concat(),
+        }
+    }
+
+    fn target(self) -> Target {
+        match self.range_end {
+            Some(end) => Target::default().with("operation", "delete").range(self.key, end),
+            None => Target::default().with("operation", "put").key("key", self.key),
+        }
+    }
+}
+
+fn collect_writes<'a>(request: &'a Request, writes: &mut Vec<Write<'a>>) {
+    let Request::RequestTxn(txn) = request else { return writes.extend(Write::of(request)) };
+
+    for request in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
+        collect_writes(request, writes);
     }
 }
 
@@ -205,17 +270,7 @@ fn has_recorded_write(txn: &pb::TxnRequest) -> bool {
 
 fn visit_operation(request: &Request, effect: Effect<'_>, visit: &mut dyn FnMut(Target)) {
     match (request, effect) {
-        (Request::RequestPut(put), _) if is_rule_key(&put.key) => {
-            visit(Target::default().with("operation", "put").key("key", &put.key));
-        }
-        (Request::RequestDeleteRange(_), Effect::Deleted(0)) => {}
-        (Request::RequestDeleteRange(delete), _) if is_recorded_deletion(delete) => {
-            let target = Target::default().with("operation", "delete").range(&delete.key, &delete.range_end);
-            match effect {
-                Effect::Deleted(count) => visit(target.with("deleted", count)),
-                Effect::Txn(_) | Effect::Unspecified => visit(target),
-            }
-        }
+        (_, Effect::Deleted(0)) => {}
         (Request::RequestTxn(txn), Effect::Txn(response)) => {
             let branch = if response.succeeded { &txn.success } else { &txn.failure };
             for (op, response) in branch.iter().zip(&response.responses) {
@@ -229,11 +284,10 @@ fn visit_operation(request: &Request, effect: Effect<'_>, visit: &mut dyn FnMut(
                 }
             }
         }
-        (Request::RequestTxn(txn), _) => {
-            for request in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
-                visit_operation(request, Effect::Unspecified, visit);
-            }
-        }
-        _ => {}
+        _ => match (Write::of(request), effect) {
+            (Some(write), Effect::Deleted(count)) => visit(write.target().with("deleted", count)),
+            (Some(write), _) => visit(write.target()),
+            (None, _) => {}
+        },
     }
 }

@@ -333,6 +333,59 @@ fn failed_calls_do_not_hide_a_deletion() -> anyhow::Result<()> {
     eventually("the deletion is recorded", || Ok(is_recorded()))
 }
 
+/// Each operation of such a transaction had a record, so one call could fill the log, or hide its own last deletion.
+#[test]
+fn a_failed_transaction_has_one_record_that_covers_its_ranges() -> anyhow::Result<()> {
+    let member = start(&[])?;
+    let without_lease = json!({"request_put": {"key": base64("key"), "lease": 7}});
+    let deletion = |key, end| json!({"request_delete_range": range(key, end)});
+    let cases = [
+        (vec![deletion("/c", "/d"), deletion("/a", "/b")], ["/a", "/d"]),
+        (vec![deletion("/m", "\0"), deletion("/x", "/y")], ["/m", "\\x00"]),
+        (vec![json!({"request_txn": {"success": vec![deletion("/e", "/f"); 2]}})], ["/e", "/f"]),
+    ];
+
+    let mut expected = Vec::new();
+    for (operations, [key, end]) in cases {
+        let failing = json!({"success": [without_lease], "failure": operations});
+        ensure!(send(&member, "", "kv/txn", failing)?.0 != 200);
+        expected.push(json!({"operation": "delete", "key": key, "range-end": end, "operations": 2}));
+    }
+
+    let targets = Vec::from_iter(said(&member, ACTION).iter().map(|record| record["target"].clone()));
+    assert_eq!(targets, expected);
+    Ok(())
+}
+
+/// Calls that timed out shared a limit with successful ones, although they need no permission.
+#[test]
+fn interrupted_calls_do_not_hide_a_successful_one() -> anyhow::Result<()> {
+    block_on(async {
+        let server = Server::start(&subject_as("3.7"), &["--bcrypt-cost=20"]).await?;
+        let slow =
+            pb::AuthUserAddRequest { name: "slow".into(), password: "pw".into(), ..Default::default() };
+        let method = server.method("Auth/UserAdd", None).with_header("grpc-timeout", "100m");
+
+        // The limit is used up when a hundred calls leave hardly any records.
+        let mut recorded = 0;
+        loop {
+            futures_util::future::join_all((0..100).map(|_| server.channel.call_unread(&method, &slow)))
+                .await;
+            let before = std::mem::replace(&mut recorded, said(&server.member, ACTION).len());
+            if recorded >= 1000 && recorded - before < 50 {
+                break;
+            }
+        }
+
+        for number in 0..10 {
+            let user = json!({"name": format!("quick{number}"), "options": {"no_password": true}});
+            call(&server.member, "", "auth/user/add", user)?;
+        }
+        assert_eq!(said(&server.member, ACTION).iter().filter(|record| record["result"] == "ok").count(), 10);
+        Ok(())
+    })
+}
+
 /// After many failed calls, root granted a role with a deadline so short that the call never reported its success.
 #[test]
 fn failed_calls_do_not_hide_an_action_of_root_that_times_out() -> anyhow::Result<()> {
