@@ -176,7 +176,8 @@ pub trait Member: Send + Sync + 'static {
         None
     }
 
-    /// Returns a value that delays the member's stop briefly, until it is dropped.
+    /// Returns a value that delays the member's stop briefly, until it is dropped. It changes shortly before the stop
+    /// closes the connections.
     #[doc(hidden)]
     fn delay_stop(&self) -> Option<watch::Receiver<()>> {
         None

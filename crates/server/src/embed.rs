@@ -415,13 +415,25 @@ impl Serving {
         let drain = |timeout| {
             futures_util::future::join_all(listeners.iter().map(|listener| listener.shutdown(timeout)))
         };
-        if runtime.block_on(cancellation.run(drain(drain_timeout))).is_err() {
+        let parts = running.node.parts();
+        // The calls that wait for a lock or in an election delete their keys before their clients can repeat them.
+        let end_waiters = async {
+            tokio::time::sleep(drain_timeout.saturating_sub(parts.api.election_timeout)).await;
+            parts.stop_delays.send_replace(());
+            std::future::pending().await
+        };
+        let drained = async {
+            tokio::select! {
+                _ = drain(drain_timeout) => {}
+                () = end_waiters => {}
+            }
+        };
+        if runtime.block_on(cancellation.run(drained)).is_err() {
             runtime.block_on(drain(Duration::ZERO));
         }
 
         if is_healthy {
-            // The calls that were waiting for a lock or in an election now delete their keys.
-            let parts = running.node.parts();
+            // Waiters whose connections have closed may still be deleting their keys.
             let deleted =
                 async { tokio::time::timeout(parts.api.election_timeout, parts.stop_delays.closed()).await };
             let _ = runtime.block_on(cancellation.run(deleted));

@@ -58,10 +58,12 @@ pub(super) async fn lock_until<M: Member>(
     if owner.is_none_or(|owner| owner.create_revision == mine) {
         return Ok(lockpb::LockResponse { header, key });
     }
-    let guard = KeyGuard::hold(member, context, &key);
-    wait_for_deletions(&**member, context, &prefix, mine - 1, eof).await?;
-    let own = read_own_key(&**member, context, &key, mine).await?;
-    guard.keep();
+
+    let wait = async {
+        wait_for_deletions(&**member, context, &prefix, mine - 1, eof).await?;
+        read_own_key(&**member, context, &key, mine).await
+    };
+    let own = KeyGuard::hold(member, context, &key).during(wait).await?;
     let own = own.ok_or_else(|| Error::Other("mutex: session is expired".to_owned()))?;
     Ok(lockpb::LockResponse { header: Some(own), key })
 }
@@ -98,21 +100,16 @@ pub(super) async fn campaign_until<M: Member>(
     let key = contender_key(&prefix, lease);
     let response = contend(&**member, context, &key, lease, request.value.clone(), vec![], vec![]).await?;
     let rev = own_revision(&response)?;
-    let guard = KeyGuard::hold(member, context, &key);
     let leader = electionpb::LeaderKey { name: request.name, key: key.clone(), rev, lease: lease.0 };
-    if let Some(existing) = own_record(&response)
-        && existing.value != request.value
-    {
-        // The client must not repeat the call after this error, because the guard deletes the key in the background.
-        let proclaimed = put_if_created_at(&**member, context, &leader, request.value).await;
-        proclaimed.map_err(|error| match error.status().code {
-            Code::DeadlineExceeded => Error::Other(error.to_string()),
-            _ => error,
-        })?;
-    }
-    wait_for_deletions(&**member, context, &prefix, rev - 1, eof).await?;
-    let own = read_own_key(&**member, context, &key, rev).await?;
-    guard.keep();
+
+    let wait = async {
+        if own_record(&response).is_some_and(|existing| existing.value != request.value) {
+            put_if_created_at(&**member, context, &leader, request.value).await?;
+        }
+        wait_for_deletions(&**member, context, &prefix, rev - 1, eof).await?;
+        read_own_key(&**member, context, &key, rev).await
+    };
+    let own = KeyGuard::hold(member, context, &key).during(wait).await?;
     own.ok_or_else(|| Error::Other("election: session is expired".to_owned()))?;
     Ok(electionpb::CampaignResponse { header: response.header, leader: Some(leader) })
 }
@@ -403,12 +400,12 @@ async fn watcher<M: Member>(
     Watcher::new(member, range, start_revision).map_err(|error| Error::Other(error.to_string()))
 }
 
-/// Deletes a contender's key on drop, unless [`KeyGuard::keep`] was called.
+/// Deletes a contender's key if its wait fails or is dropped.
 struct KeyGuard<M: Member> {
     member: Arc<M>,
     context: CallContext,
     key: Option<Bytes>,
-    /// A stop drops the waiting calls. Their keys would block the lock for as long as their leases are renewed.
+    /// A stop ends the waiting calls. Their keys would block the lock for as long as their leases are renewed.
     stop_delay: Option<tokio::sync::watch::Receiver<()>>,
 }
 
@@ -422,25 +419,51 @@ impl<M: Member> KeyGuard<M> {
         }
     }
 
-    fn keep(mut self) {
-        self.key = None;
-    }
-}
+    /// Keeps the key if `wait` succeeds.
+    ///
+    /// An error is returned only after the deletion has ended, as in etcd. The client may repeat the call on another
+    /// member and get the lock with the same key, and a late deletion would then give the lock to a second client.
+    async fn during<T>(mut self, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let stop = async {
+            match &mut self.stop_delay {
+                Some(stop_delay) => drop(stop_delay.changed().await),
+                None => std::future::pending().await,
+            }
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = wait => outcome,
+            () = stop => Err(Error::Stopped),
+        };
 
-impl<M: Member> Drop for KeyGuard<M> {
-    fn drop(&mut self) {
-        let Some(key) = self.key.take() else { return };
+        if outcome.is_ok() {
+            self.key = None;
+        }
+        if let Some(deletion) = self.start_deletion() {
+            let _ = deletion.await;
+        }
+        outcome
+    }
+
+    /// Deletes the key in a separate task, which continues if the call is dropped.
+    fn start_deletion(&mut self) -> Option<tokio::task::JoinHandle<()>> {
+        let key = self.key.take()?;
         let (member, context) = (self.member.clone(), self.context.clone());
         let stop_delay = self.stop_delay.take();
 
-        // The call is being dropped, so delete the key in a separate task.
-        tokio::task::spawn_local(async move {
+        Some(tokio::task::spawn_local(async move {
             let delete = pb::DeleteRangeRequest { key, ..Default::default() };
             if let Err(error) = kv::delete_range(&*member, &context, delete).await {
                 tracing::warn!(%error, "failed to delete the key of an abandoned lock or election request");
             }
             drop(stop_delay);
-        });
+        }))
+    }
+}
+
+impl<M: Member> Drop for KeyGuard<M> {
+    fn drop(&mut self) {
+        self.start_deletion();
     }
 }
 
@@ -458,6 +481,8 @@ pub(super) fn as_client_error(error: Error) -> Error {
         }
         // etcd's internal client returns Go's own error for this. Clients repeat the call, which waited for a leader.
         Error::Status(status) if status.code == Code::DeadlineExceeded => Error::Status(status),
+        // A stopping etcd closes the connection, which clients report as `Unavailable` too.
+        Error::Stopped => Error::Stopped,
         error => Error::Other(error.to_string()),
     }
 }
