@@ -12,21 +12,10 @@ HAPROXY_PORT = 2379
 PROXY_PORT = 23790
 FIRST_RELAY_PORT = 23791
 
-# Like a Kubernetes Service, it sends new connections only to healthy members, and leaves open connections alone.
-HAPROXY_CONFIGURATION = """\
-global
-  maxconn 400
-  nbthread 1
-listen etcd
-  bind 127.0.0.1:{port}
-  mode tcp
-  timeout connect 5s
-  timeout client 1h
-  timeout server 1h
-  option redispatch 1
-  option httpchk GET /health
-  default-server check inter 1s fall 2 rise 1 {tls}
-"""
+# The configuration of HAProxy comes from this page. Like a Kubernetes Service, it sends new connections only to healthy
+# members, and leaves open connections alone.
+MANUAL_PAGE = Path(__file__).parents[2] / "docs/operate/applications.md"
+HAPROXY_LIMITS = "global\n  maxconn 400\n  nbthread 1\n"
 
 
 class Route(StrEnum):
@@ -64,10 +53,18 @@ class Routes:
                 return [f"http://127.0.0.1:{PROXY_PORT}"]
 
     def start_haproxy(self) -> Server:
-        tls = f"check-ssl ca-file {CERTIFICATE}" if self.cluster.is_secure else ""
-        servers = [f"  server {member.name} {member.address}:{CLIENT_PORT}\n" for member in self.cluster.members]
+        page = MANUAL_PAGE.read_text()
+        start = page.index("listen etcd\n")
+        text = page[start : page.index("```", start)].replace("bind :2379", f"bind 127.0.0.1:{HAPROXY_PORT}")
+
+        tls = f" check-ssl ca-file {CERTIFICATE}" if self.cluster.is_secure else ""
+        for number, member in enumerate(self.cluster.members, 1):
+            example = f"10.0.0.{number}:2379"
+            assert example in text, f"{MANUAL_PAGE} has no server {example}"
+            text = text.replace(example, f"{member.address}:{CLIENT_PORT}{tls}")
+
         configuration = SCRATCH / "haproxy.cfg"
-        configuration.write_text(HAPROXY_CONFIGURATION.format(port=HAPROXY_PORT, tls=tls) + "".join(servers))
+        configuration.write_text(HAPROXY_LIMITS + text)
 
         return listening(Server(["haproxy", "-db", "-f", configuration], self.logs / "haproxy.log"), HAPROXY_PORT)
 
