@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use crate::catalog::Stored;
 use crate::focus::Focus;
 use crate::layout::{FullName, LogName, Name};
-use crate::merge::{Merge, Merged};
+use crate::merge::{Merge, Merged, MergedObjects};
 use crate::records::{self, Mark};
 use crate::retention::Policy;
 use crate::store::{Store, StoreError};
@@ -163,8 +163,8 @@ async fn run_merges(store: &Store, find: impl Fn(&Catalog) -> Vec<Merge>) -> Res
     Ok(catalog)
 }
 
-/// Deletes expired objects, and log objects that a merged object has replaced. It deletes the oldest first, and returns
-/// the names.
+/// Deletes expired objects, and log objects that an intact merged object has replaced. It deletes the oldest first, and
+/// returns the names.
 ///
 /// # Errors
 /// A request to the object storage failed, for example because of Object Lock. All objects older than the failed one
@@ -175,11 +175,7 @@ pub async fn delete(
     policy: &Policy,
     now: Moment,
 ) -> Result<Vec<Name>, StoreError> {
-    let gone = due(store, catalog, policy, now).await?;
-    for name in &gone {
-        store.delete(name).await?;
-    }
-    Ok(gone)
+    prune(store, catalog, policy, now, Mode::Delete).await
 }
 
 /// Returns what [`delete`] would delete, including the marks that could no longer be restored.
@@ -192,12 +188,45 @@ pub async fn due(
     policy: &Policy,
     now: Moment,
 ) -> Result<Vec<Name>, StoreError> {
-    let mut gone = deletions(catalog, policy, now);
-    if !gone.is_empty() {
+    prune(store, catalog, policy, now, Mode::DryRun).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Delete,
+    DryRun,
+}
+
+async fn prune(
+    store: &Store,
+    catalog: &Catalog,
+    policy: &Policy,
+    now: Moment,
+    mode: Mode,
+) -> Result<Vec<Name>, StoreError> {
+    let mut candidates = deletions(catalog, policy, now);
+    if !candidates.is_empty() {
         let timelines = Timelines::read(store, catalog).await?;
-        gone.retain(|name| !timelines.protects(name));
+        candidates.retain(|name| !timelines.protects(name));
     }
-    gone.extend(lost_marks(store, catalog, &gone, policy, now).await?);
+    candidates.extend(lost_marks(store, catalog, &candidates, policy, now).await?);
+
+    let expired: HashSet<Name> = catalog.expired(policy, capped_now(catalog, now)).into_iter().collect();
+    let mut merged_objects = MergedObjects::new(catalog);
+    let mut gone = Vec::new();
+    // Checks and deletions alternate, so that credentials that cannot delete do not download every merged object.
+    for name in candidates {
+        if let Name::Log(part) = &name
+            && !expired.contains(&name)
+            && !merged_objects.hold(store, part).await?
+        {
+            continue;
+        }
+        if mode == Mode::Delete {
+            store.delete(&name).await?;
+        }
+        gone.push(name);
+    }
     Ok(gone)
 }
 
@@ -246,7 +275,8 @@ fn capped_now(catalog: &Catalog, now: Moment) -> Moment {
 }
 
 /// Returns the expired objects, and the log objects that a merged object has replaced, oldest first. Unlike [`due`],
-/// this does not include marks, and does not protect the timelines that precede an unaccepted timeline.
+/// this does not include marks, does not check the merged objects, and does not protect the timelines that precede an
+/// unaccepted timeline.
 pub fn deletions(catalog: &Catalog, policy: &Policy, now: Moment) -> Vec<Name> {
     let now = capped_now(catalog, now);
     let mut gone = catalog.merged(now);
@@ -291,6 +321,29 @@ mod tests {
         assert_eq!(objects().await, 8 + 2, "only entry 1, which the full backup holds, is deleted");
         maintain(&store, &policy, Moment(1_000_000), true).await.unwrap();
         assert_eq!(objects().await, 1 + 2);
+    }
+
+    #[tokio::test]
+    async fn parts_are_deleted_only_if_an_intact_merged_object_holds_them() {
+        let log = |level, first, last| {
+            Name::Log(LogName { level, line: 1, first, last, revision: None, time: Moment(last) })
+        };
+        // Two uploads, their minute, and their hour.
+        let objects = [(0, 1, 2), (0, 3, 4), (1, 1, 4), (2, 1, 4)];
+        for (damaged_levels, deleted) in [(&[][..], 3), (&[1], 3), (&[2], 2), (&[1, 2], 0)] {
+            let store = Store::in_memory();
+            for (level, first, last) in objects {
+                let content = if damaged_levels.contains(&level) { chunk(1, 3) } else { chunk(first, last) };
+                store.put(&log(level, first, last), content).await.unwrap();
+            }
+
+            let (catalog, policy, now) =
+                (store.catalog().await.unwrap(), Policy::default(), Moment(9_000_000));
+            let announced = due(&store, &catalog, &policy, now).await.unwrap();
+            assert_eq!(delete(&store, &catalog, &policy, now).await.unwrap(), announced);
+            let left = store.catalog().await.unwrap().all_logs().len();
+            assert_eq!((announced.len(), left), (deleted, objects.len() - deleted), "{damaged_levels:?}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@
 //! running restore may have listed them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the objects that can be deleted because a merged object holds their entries.
+    /// Returns the objects whose entries a merged object holds, according to its name.
     pub fn merged(&self, now: Moment) -> Vec<Name> {
         let is_old = |log: &LogName, larger: u8| {
             let span = SPANS[usize::from(larger).clamp(1, SPANS.len()) - 1].as_millis() as u64;
@@ -193,6 +193,39 @@ impl Merge {
         let bytes = whole.len() as u64;
         store.put_log(self.whole, whole.into()).await?;
         Ok(Merged::Stored(bytes))
+    }
+}
+
+/// Checks merged objects before their parts are deleted. Each merged object is read at most once.
+pub(crate) struct MergedObjects {
+    /// Highest level first, because those objects are kept longest.
+    names: Vec<LogName>,
+    is_intact: HashMap<LogName, bool>,
+}
+
+impl MergedObjects {
+    pub fn new(catalog: &Catalog) -> Self {
+        let mut names: Vec<_> =
+            catalog.all_logs().iter().map(|log| log.name).filter(|log| log.level > 0).collect();
+        names.sort_by_key(|log| Reverse(log.level));
+        Self { names, is_intact: HashMap::new() }
+    }
+
+    /// Returns whether an intact object on a higher level holds all entries of `part`.
+    pub async fn hold(&mut self, store: &Store, part: &LogName) -> Result<bool, StoreError> {
+        for whole in self.names.iter().take_while(|whole| whole.level > part.level) {
+            if whole.line != part.line || whole.first > part.first || whole.last < part.last {
+                continue;
+            }
+            if !self.is_intact.contains_key(whole) {
+                let object = store.find_object(&Name::Log(*whole)).await?;
+                self.is_intact.insert(*whole, object.is_some_and(|object| is_intact(whole, object)));
+            }
+            if self.is_intact[whole] {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
