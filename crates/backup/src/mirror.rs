@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::Catalog;
 use crate::layout::Name;
-use crate::records::{self, Manifest};
+use crate::records::{self, Manifest, Mark};
 use crate::store::{Store, StoreError};
 
 /// Why an archive cannot be copied.
@@ -32,7 +32,7 @@ pub enum MirrorError {
 }
 
 /// Copies the objects that `to` lacks, oldest first, and calls `notify` with the name of each. Nothing is deleted from
-/// `to`, not even objects that `from` no longer has.
+/// `to`, not even objects that `from` no longer has. A mark is replaced if `from` has reused its name.
 ///
 /// # Errors
 /// A request to the object storage failed, or `to` holds a different or diverged archive.
@@ -67,7 +67,10 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     }
     let there: BTreeSet<String> = names(&target).iter().map(Name::to_string).collect();
     let mut is_whole = true;
-    for name in names(&source).into_iter().filter(|name| !there.contains(&name.to_string())) {
+    for name in names(&source) {
+        if there.contains(&name.to_string()) && !is_outdated_mark(from, to, &name).await? {
+            continue;
+        }
         match copy(from, to, &name).await {
             Err(error) if error.is_missing() => is_whole = false,
             copied => {
@@ -77,6 +80,17 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
         }
     }
     Ok(is_whole)
+}
+
+/// Returns whether `name` is a mark that stands for another point in `from` than in `to`. The name of an expired mark
+/// can be reused. A damaged mark in `from` never replaces its copy.
+async fn is_outdated_mark(from: &Store, to: &Store, name: &Name) -> Result<bool, StoreError> {
+    if !matches!(name, Name::Mark(_)) {
+        return Ok(false);
+    }
+    let parse = |bytes: bytes::Bytes| records::read::<Mark>(&bytes).ok();
+    let original = from.find_object(name).await?.and_then(parse);
+    Ok(original.is_some() && original != to.find_object(name).await?.and_then(parse))
 }
 
 /// Returns the objects to copy, in order. Claim records and member settings are left out.
@@ -104,7 +118,7 @@ mod tests {
 
     use super::*;
     use crate::Moment;
-    use crate::layout::{FullName, LogName};
+    use crate::layout::{FullName, LogName, MarkName};
 
     #[tokio::test]
     async fn a_second_copy_follows_the_first() {
@@ -136,6 +150,23 @@ mod tests {
         let other = Store::in_memory();
         other.put(&Name::Manifest, manifest("b")).await.unwrap();
         assert!(matches!(copied(&other).await, Err(MirrorError::Another { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_mark_whose_name_was_reused_is_copied_again() {
+        let (from, to) = (Store::in_memory(), Store::in_memory());
+        from.put(&Name::Manifest, "same".into()).await.unwrap();
+        let name = Name::Mark(MarkName::new("before-upgrade").unwrap());
+        let mark = |index| records::write(&Mark { line: 1, index, revision: 1, time: Moment(index) });
+
+        for (original, copied, expected) in
+            [(mark(5), 1, mark(5)), (mark(5), 0, mark(5)), (mark(9), 1, mark(9)), ("{".into(), 0, mark(9))]
+        {
+            from.put(&name, original).await.unwrap();
+            let mut count = 0;
+            mirror(&from, &to, &mut |_| count += 1).await.unwrap();
+            assert_eq!((count, to.get(&name).await.unwrap()), (copied, expected));
+        }
     }
 
     #[tokio::test]
