@@ -37,10 +37,10 @@ pub enum RequestError {
     )]
     NoSpace { needed_bytes: u64, free_bytes: u64 },
     #[error(
-        "--backup-encrypt-to of this member has no key in common with that of {shipper}, which uploads the changes. Give \
-         all members the same keys, then run etcdctl backup now again"
+        "the archive is encrypted, but this member has no --backup-encrypt-to and would upload unencrypted data. Set the \
+         flag, or send the request to another member"
     )]
-    OtherKeys { shipper: String },
+    Unencrypted,
     #[error(transparent)]
     NoMemory(io::Error),
     #[error("mkdir {}: {}", path.display(), types::os_reason(source))]

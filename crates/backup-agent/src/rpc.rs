@@ -5,15 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::member::BackupCall;
+use backup::claim;
 use backup::layout::{MarkName, Name};
-use backup::members::Settings;
 use backup::records::{self, Mark};
 use backup::store::{Created, Requests};
 use proto::retcdpb::{BackupMarkResponse, BackupNowResponse, BackupReadRequest, BackupReadResponse};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Sender, UnboundedReceiver};
 use tokio::time::Instant;
-use types::{LogPosition, MemberId};
+use types::LogPosition;
 
 use crate::Host;
 use crate::full_backup::FullUploader;
@@ -55,8 +55,6 @@ struct Dispatcher {
 /// Executes the RPCs that need the archive, on the worker thread.
 pub struct ArchiveHandler {
     worker: Handle,
-    member: MemberId,
-    settings: Settings,
     full_uploader: FullUploader,
     tap: Tap,
     host: Arc<dyn Host>,
@@ -152,8 +150,6 @@ impl ArchiveHandler {
     pub fn new(shipping: &Shipping) -> Self {
         Self {
             worker: Handle::current(),
-            member: shipping.member,
-            settings: shipping.settings(),
             full_uploader: shipping.full_uploader.clone(),
             tap: shipping.tap.clone(),
             host: shipping.host.clone(),
@@ -168,24 +164,15 @@ impl ArchiveHandler {
     }
 
     async fn take_full_backup(self: Arc<Self>, timeline: u64) -> Result<BackupNowResponse, RequestError> {
-        self.check_keys().await?;
+        // This member's status can be 15 seconds old, so ask the archive whether encryption has been enabled.
+        let options = &self.full_uploader.options;
+        if options.recipients.is_empty() && claim::is_encrypted(&options.store, timeline).await? {
+            return Err(RequestError::Unencrypted);
+        }
 
         let name = self.full_uploader.clone().upload(None, timeline).await?;
         self.reporter.set_last_full(name.time);
         Ok(BackupNowResponse { object: name.to_string(), revision: name.revision })
-    }
-
-    /// Fails if no private key would open both a full backup from this member and the shipper's log objects. The keys
-    /// of the remaining members are not compared, so that one wrong member does not prevent every full backup.
-    async fn check_keys(&self) -> Result<(), RequestError> {
-        let store = &self.full_uploader.options.store;
-        let shipper = MemberId(self.reporter.status().shipper);
-        let combined = self.settings.combine(store, self.member, &[shipper], self.host.wall_clock()).await?;
-        combined
-            .other_keys
-            .into_iter()
-            .next()
-            .map_or(Ok(()), |shipper| Err(RequestError::OtherKeys { shipper }))
     }
 
     async fn read(

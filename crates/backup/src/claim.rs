@@ -493,6 +493,13 @@ pub(crate) async fn last_renewal(
     Ok(found.and_then(|bytes| records::read(&bytes).ok()))
 }
 
+/// Returns whether the newest claim record of the timeline says that its holder encrypts.
+#[doc(hidden)]
+pub async fn is_encrypted(store: &Store, line: u64) -> Result<bool, StoreError> {
+    let record = last_renewal(store, &store.outline().await?, line).await?;
+    Ok(record.and_then(|record| record.report).is_some_and(|report| report.encrypted))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

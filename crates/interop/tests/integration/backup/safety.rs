@@ -156,29 +156,19 @@ fn the_member_that_uploads_knows_the_settings_of_the_others() -> anyhow::Result<
 }
 
 #[test]
-fn a_member_without_a_key_of_the_uploading_member_takes_no_full_backup() -> anyhow::Result<()> {
+fn a_member_without_a_key_takes_no_full_backup_once_another_one_encrypts() -> anyhow::Result<()> {
     let (place, program) = (Place::directory()?, subject_as("3.7"));
-    let mut cluster = Cluster::start_with(&[&program; 3], &["--backup-url", &place.url], |_, member| {
-        member.set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", RECIPIENT)]);
-        Ok(())
-    })?;
+    let mut cluster = Cluster::start_with(&[&program; 3], &["--backup-url", &place.url], |_, _| Ok(()))?;
     cluster.members.iter().try_for_each(wait_healthy)?;
-    let name = status(&cluster.members[0])?.shipper_name;
-    let shipper: usize = name.trim_start_matches('n').parse()?;
-    let (changed, unchanged) = ((shipper + 1) % 3, (shipper + 2) % 3);
 
-    cluster.members[changed].set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", OTHER_RECIPIENT)]);
-    restart(&mut cluster.members[changed], &[])?;
-    let refusal = expect(&cluster.members[changed], 1, "backup now")?;
-    ensure!(refusal.contains(&format!("no key in common with that of {name}")), "{refusal}");
-    run(&cluster.members[shipper], &["backup", "now"])?;
-    run(&cluster.members[unchanged], &["backup", "now"])?;
-
-    // During a rotation, a member has both keys.
-    let both = format!("{OTHER_RECIPIENT},{RECIPIENT}");
-    cluster.members[changed].set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", &both)]);
-    restart(&mut cluster.members[changed], &[])?;
-    run(&cluster.members[changed], &["backup", "now"]).map(drop)
+    cluster.members[0].set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", RECIPIENT)]);
+    restart(&mut cluster.members[0], &[])?;
+    eventually("the member with the key uploads", || Ok(status(&cluster.members[0])?.shipper_name == "n0"))?;
+    for member in &cluster.members[1..] {
+        let refusal = expect(member, 1, "backup now")?;
+        ensure!(refusal.contains("has no --backup-encrypt-to"), "{refusal}");
+    }
+    run(&cluster.members[0], &["backup", "now"]).map(drop)
 }
 
 #[test]
