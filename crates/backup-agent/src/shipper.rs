@@ -278,6 +278,7 @@ impl Shipping {
         };
         let claim = Claim::new(timeline, attached.epoch, own, self.host.now())
             .with_interval(self.renewal_interval())
+            .with_keys(&self.options.recipients)
             .with_encryption(!self.options.recipients.is_empty());
         let state = ClaimState {
             claim,

@@ -23,6 +23,7 @@ use std::time::{Duration, SystemTime};
 
 use types::MemberId;
 
+use crate::age::Recipient;
 use crate::layout::Name;
 use crate::records::{self, Renewal, Report, Shipper};
 use crate::store::{Created, Store, StoreError};
@@ -54,6 +55,9 @@ const PARTITIONED_TIMEOUT: Duration = Duration::from_secs(30);
 /// still in contact with its cluster.
 const STALLED_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// How many of its last characters identify a public key in the claim record. A post-quantum key has about 2,000.
+const KEY_SUFFIX_LEN: usize = 12;
+
 /// One member's view of the upload claim of a timeline.
 #[derive(Debug)]
 pub struct Claim {
@@ -69,6 +73,8 @@ pub struct Claim {
     gone: Option<MemberId>,
     /// Whether this member encrypts what it uploads.
     encrypts: bool,
+    /// This member's public keys, in the form of [`Renewal::common_keys`].
+    keys: Option<Vec<String>>,
     /// Whether the [`Report`] has changed since the last renewal. If so, the claim record is renewed early to publish
     /// it.
     has_update: bool,
@@ -111,6 +117,7 @@ impl Claim {
             last_poll: None,
             gone: None,
             encrypts: false,
+            keys: None,
             has_update: false,
             can_overwrite: true,
         }
@@ -130,6 +137,30 @@ impl Claim {
     pub fn with_encryption(mut self, encrypts: bool) -> Self {
         self.encrypts = encrypts;
         self
+    }
+
+    /// Sets this member's public keys. An encrypted object does not show its keys, so the claim record does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_keys(mut self, recipients: &[Recipient]) -> Self {
+        let suffix = |key: String| key[key.len() - KEY_SUFFIX_LEN..].to_owned();
+        let keys: Vec<_> = recipients.iter().map(Recipient::to_string).map(suffix).collect();
+        self.keys = (!keys.is_empty()).then_some(keys);
+        self.reset_common_keys();
+        self
+    }
+
+    /// Returns whether this member and the previous holders have no key in common. The newest entries then need a new
+    /// full backup, after which the caller must call [`reset_common_keys`](Self::reset_common_keys).
+    #[doc(hidden)]
+    pub fn lacks_common_key(&self) -> bool {
+        self.own.common_keys.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Records that a restore of the newest entries reads only objects that this member has encrypted.
+    #[doc(hidden)]
+    pub fn reset_common_keys(&mut self) {
+        self.own.common_keys.clone_from(&self.keys);
     }
 
     /// Sets the backup status that the next renewal publishes in the claim record. `stored` is the last archived index,
@@ -288,6 +319,10 @@ impl Claim {
                 let encrypted = report.encrypted || self.encrypts;
                 self.own.report =
                     Some(Report { last_log: record.last_log(), encrypted, errors: Vec::new(), ..report });
+            }
+            self.reset_common_keys();
+            if let (Some(common), Some(previous)) = (&mut self.own.common_keys, &record.common_keys) {
+                common.retain(|key| previous.contains(key));
             }
         }
         if !self.take_next(store).await? {
@@ -718,5 +753,32 @@ mod tests {
         let catalog = store.catalog().await.unwrap();
         assert_eq!(stored_until(&store, &catalog, 1).await.unwrap(), Some(Moment(9)));
         assert_eq!(stored_until(&store, &catalog, 2).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn a_change_of_keys_is_remembered_until_a_full_backup_follows() {
+        const A: &str = "age1xmwwc06ly3ee5rytxm9mflaz2u56jjj36s0mypdrwsvlul66mv4q47ryef";
+        const B: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
+        let store = Store::in_memory();
+        for (case, keys, lacks_common_key, stores_full_backup) in [
+            ("unencrypted", &[][..], false, false),
+            ("encryption is enabled", &[A], false, false),
+            ("a key is added", &[A, B], false, false),
+            ("a wrong key", &[B], true, false),
+            ("the key is corrected", &[A], true, false),
+            ("a restart before the full backup", &[A], true, true),
+            ("a restart after the full backup", &[A], false, false),
+        ] {
+            let keys: Vec<Recipient> = keys.iter().map(|key| key.parse().unwrap()).collect();
+            let own = Shipper { nonce: case.to_owned(), ..Shipper::default() };
+            let mut claim = Claim::new(1, 0, own, Duration::ZERO).with_keys(&keys);
+            let stored = (1, Moment(1));
+            assert_eq!(claim.poll(&store, Duration::ZERO, stored).await.unwrap(), Role::Ships, "{case}");
+            assert_eq!(claim.lacks_common_key(), lacks_common_key, "{case}");
+            if stores_full_backup {
+                claim.reset_common_keys();
+                claim.end(&store, stored).await.unwrap();
+            }
+        }
     }
 }

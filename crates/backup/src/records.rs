@@ -151,6 +151,10 @@ pub(crate) struct Renewal {
     pub interval_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<Report>,
+    /// The last characters of each public key that every holder has used since a full backup. If the list is empty, no
+    /// single private key restores the newest entries. It is absent without encryption, and in older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub common_keys: Option<Vec<String>>,
 }
 
 impl Renewal {
@@ -302,7 +306,13 @@ mod tests {
         assert_eq!(old, Renewal { shipper: shipper.clone(), ..Renewal::default() });
         let report =
             Some(Report { last_full: Moment(4), errors: vec!["full".to_owned()], ..Report::default() });
-        let new = Renewal { shipper: shipper.clone(), renewed: Moment(6), interval_ms: 30_000, report };
+        let new = Renewal {
+            shipper: shipper.clone(),
+            renewed: Moment(6),
+            interval_ms: 30_000,
+            report,
+            common_keys: Some(Vec::new()),
+        };
         assert_eq!(read::<Renewal>(&write(&new)).unwrap(), new);
         assert_eq!(read::<Shipper>(&write(&new)).unwrap(), shipper);
     }
@@ -358,7 +368,13 @@ mod tests {
             encrypted: true,
             errors: vec!["no space".to_owned()],
         };
-        let record = Renewal { shipper, renewed: Moment(6000), interval_ms: 30_000, report: Some(report) };
+        let record = Renewal {
+            shipper,
+            renewed: Moment(6000),
+            interval_ms: 30_000,
+            report: Some(report),
+            common_keys: None,
+        };
         assert_eq!(write(&record), fixture);
         assert_eq!(read::<Renewal>(fixture.as_bytes()).unwrap(), record);
     }

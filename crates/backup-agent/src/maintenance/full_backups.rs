@@ -7,6 +7,7 @@
 //! | The timeline has no full backup to replay entries on | `timeline_has_one` | Yes |
 //! | A tool has changed the database offline | `required_index`, and [`Shipping::has_offline_change`] | Yes |
 //! | The archive has a *gap*: it lacks a range of entries | `required_index` | No: the next shipper finds the gap |
+//! | Earlier uploads have no key in common with this member | `required_index` | No: the claim record tells the next shipper |
 
 use std::time::Duration;
 

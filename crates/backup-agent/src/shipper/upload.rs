@@ -207,6 +207,11 @@ impl Shipping {
             );
             maintenance.require_full_backup(chunker.stored.index);
         }
+        if state.claim.lacks_common_key() {
+            let error = "--backup-encrypt-to has no key in common with earlier uploads, and no full backup follows them yet";
+            self.reporter.report_error(Operation::Gap, error);
+            maintenance.require_full_backup(chunker.stored.index);
+        }
         (chunker, maintenance)
     }
 
@@ -288,6 +293,11 @@ impl Shipping {
     /// Sets the backup status that the next renewal of the upload claim publishes. Returns the last archived index and
     /// the time up to which the archive is complete.
     fn report(&self, state: &mut ClaimState, chunker: &Chunker) -> (u64, Moment) {
+        // Only a full backup clears the error that `begin` has reported.
+        if state.claim.lacks_common_key() && self.reporter.error(Operation::Gap).is_none() {
+            state.claim.reset_common_keys();
+        }
+
         let encrypted = !self.options.recipients.is_empty();
         let stored = (chunker.stored.index, chunker.completeness.until());
         state.claim.report(Report { last_log: state.last_log, encrypted, ..self.reporter.report() }, stored);

@@ -10,7 +10,7 @@ use interop::programs::{root, subject_as};
 
 use super::{expect, facts, run};
 use crate::backup::place::Place;
-use crate::backup::status::{OTHER_RECIPIENT, RECIPIENT, status, wait_error, wait_healthy};
+use crate::backup::status::{IDENTITY, OTHER_RECIPIENT, RECIPIENT, status, wait_error, wait_healthy};
 
 fn start(url: &str, more: &[&str]) -> anyhow::Result<Member> {
     Member::start(&subject_as("3.7"), &[&["--backup-url", url, "--backup-interval", "100ms"], more].concat())
@@ -152,6 +152,26 @@ fn the_member_that_uploads_knows_the_settings_of_the_others() -> anyhow::Result<
     cluster.members.iter().try_for_each(|member| wait_error(member, "has no key in common"))?;
     let logs = cluster.members.iter().map(|member| std::fs::read_to_string(member.log_file()));
     ensure!(logs.collect::<Result<String, _>>()?.contains("the longest retention applies"));
+    Ok(())
+}
+
+#[test]
+fn a_healthy_backup_restores_after_a_member_has_uploaded_with_a_wrong_key() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member =
+        Member::prepare(&subject_as("3.7"), &["--backup-url", &place.url], &place.dir().join("m"))?;
+    for key in [RECIPIENT, OTHER_RECIPIENT, RECIPIENT] {
+        member.set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", key)]);
+        member.run()?;
+        run(&member, &["put", "key", key])?;
+        wait_healthy(&member)?;
+        member.stop()?;
+    }
+
+    let identity = place.dir().join("key.txt");
+    std::fs::write(&identity, IDENTITY)?;
+    let said = place.expect(0, &format!("restore --dry-run --identity {}", identity.display()))?;
+    ensure!(said.contains("to revision 4"), "{said}");
     Ok(())
 }
 
