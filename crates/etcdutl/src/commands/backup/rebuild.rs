@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::BucketId;
+use backup::layout::Name;
 use backup::observer::{AppliedRevision, Observer, Replayed, UncertainPeriod};
 use backup::restore::{Event, Restored, restore_observed};
-use backup::{Moment, Target};
+use backup::{Moment, Plan, Target};
 use cli::progress::Progress;
 use env::Disk;
 use types::RecordKey;
@@ -24,6 +25,8 @@ use crate::files;
 /// What a restore produced.
 pub struct Outcome {
     pub restored: Restored,
+    /// The objects that were used. `None` if the target was reached only with the intact part of a damaged object.
+    pub(super) plan: Option<Plan>,
     /// See [`Replayed::earliest_time`].
     pub(super) earliest_time: Option<Moment>,
     pub(super) keys: Keys,
@@ -71,7 +74,7 @@ pub(super) enum Rejection {
 
 /// Writes the database to `db`.
 pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outcome, Refusal> {
-    let (replayed, live_keys) = replay(choice, disk, db)?;
+    let (replayed, plan, live_keys) = replay(choice, disk, db)?;
     if let Verdict::Rejected(rejection) = judge(&replayed, choice.plan.target, choice.refuses_gaps) {
         return Err(rebuild_report::refusal(rejection, &replayed.restored));
     }
@@ -81,6 +84,7 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
 
     Ok(Outcome {
         restored: replayed.restored,
+        plan,
         earliest_time: replayed.earliest_time,
         keys: Keys::Counted(live_keys.map_or_else(|| count_keys(disk, db), Ok)?),
         gaps,
@@ -89,19 +93,34 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
     })
 }
 
-/// Also returns the number of keys, if the replay has created a revision.
-fn replay(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<(Replayed, Option<usize>), Refusal> {
+/// Also returns [`Outcome::plan`], and the number of keys if the replay has created a revision.
+fn replay(
+    choice: &Choice,
+    disk: &Arc<dyn Disk>,
+    db: &Path,
+) -> Result<(Replayed, Option<Plan>, Option<usize>), Refusal> {
     let Choice { archive, plan, .. } = choice;
     let total_bytes = plan.full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
-    let mut reporter =
-        Reporter { progress: Progress::start("restoring", total_bytes), copied_bytes: 0, live_keys: None };
+    let mut reporter = Reporter {
+        progress: Progress::start("restoring", total_bytes),
+        copied_bytes: 0,
+        live_keys: None,
+        skipped: Vec::new(),
+    };
 
+    let mut catalog = archive.catalog.clone();
     let replayed = block_on(async {
-        let mut catalog = archive.catalog.clone();
         Ok(restore_observed(&archive.store, &mut catalog, plan.clone(), disk.clone(), db, &mut reporter)
             .await?)
     })?;
-    Ok((replayed, reporter.live_keys))
+
+    catalog.forget_all(&reporter.skipped);
+    let used = if reporter.skipped.is_empty() {
+        Some(plan.clone())
+    } else {
+        catalog.plan(plan.target, Some(plan.line)).ok()
+    };
+    Ok((replayed, used, reporter.live_keys))
 }
 
 /// Shows a restore's progress and warnings, and takes the number of keys from its index.
@@ -109,6 +128,7 @@ struct Reporter {
     progress: Progress,
     copied_bytes: u64,
     live_keys: Option<usize>,
+    skipped: Vec<Name>,
 }
 
 impl Observer for Reporter {
@@ -122,7 +142,10 @@ impl Observer for Reporter {
             }
             Event::Applied { bytes } => self.progress.advance(bytes),
             Event::Unverified { index } => rebuild_report::warn_unverified(index),
-            Event::Damaged { object, error } => rebuild_report::warn_damaged(object, error),
+            Event::Damaged { object, error } => {
+                rebuild_report::warn_damaged(object, error);
+                self.skipped.push(object.clone());
+            }
         }
     }
 
@@ -208,6 +231,7 @@ impl Outcome {
 
         Self {
             restored,
+            plan: Some(plan.clone()),
             earliest_time: None,
             keys: Keys::Uncounted { advice },
             gaps: known_gaps(choice),

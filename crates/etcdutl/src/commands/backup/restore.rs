@@ -61,7 +61,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 /// Runs `--dry-run`. It restores into a temporary directory, because only a real restore yields the exact revision and
 /// the number of keys.
 fn dry_run(choice: &Choice, flags: &Flags, file_list: Option<&FileList>) -> Result<Report, Refusal> {
-    let (plan, parent) = (&choice.plan, flags.text("scratch-dir"));
+    let parent = flags.text("scratch-dir");
     let outcome = match files::scratch(&parent) {
         Ok(scratch) => match rebuild(choice, &scratch.disk, &scratch.dir.join("db")) {
             Err(refusal) if refusal.reason == Reason::CannotDecrypt && flags.text("identity").is_empty() => {
@@ -83,6 +83,7 @@ fn dry_run(choice: &Choice, flags: &Flags, file_list: Option<&FileList>) -> Resu
         Err(failure) => return Err(failure.into()),
     };
     let mut report = outcome.report(true);
+    let Some(plan) = &outcome.plan else { return Ok(report) };
     let objects = format!(
         "timeline {}: the full backup with {} ({}), then {} ({})\n",
         plan.line,

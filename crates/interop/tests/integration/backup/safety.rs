@@ -192,6 +192,22 @@ fn a_member_without_a_key_takes_no_full_backup_once_another_one_encrypts() -> an
 }
 
 #[test]
+fn a_dry_run_names_the_full_backup_that_it_has_used() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place.url, &[])?;
+    wait_healthy(&member)?;
+    run(&member, &["put", "key", "value"])?;
+    let stored = run(&member, &["backup", "now"])?;
+    member.stop()?;
+
+    let newest = stored.split_whitespace().last().context("the name of the full backup")?;
+    std::fs::write(place.dir().join("archive").join(newest), "damaged")?;
+    let said = place.expect(0, "restore --dry-run")?;
+    ensure!(said.contains("the full backup with revision 1 ") && said.contains("to revision 2"), "{said}");
+    Ok(())
+}
+
+#[test]
 fn members_that_return_to_their_old_data_are_healthy_again() -> anyhow::Result<()> {
     let (place, program) = (Place::directory()?, subject_as("3.7"));
     let mut cluster = Cluster::start(&[&program; 3], &["--backup-url", &place.url])?;
