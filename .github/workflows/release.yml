@@ -33,9 +33,8 @@ jobs:
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
           REGISTRY: ${{ vars.IMAGE_REGISTRY }}
-      # The check `kubernetes` needs cgroup v1, which this runner lacks.
       - name: Test the archives and images
-        run: tools/check-release target/release-files
+        run: tools/check-release --kubernetes target/release-files
       - name: Test the packages
         run: |
           tools/check-package target/release-files/v*/packages/*_amd64.deb
