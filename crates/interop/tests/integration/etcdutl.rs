@@ -95,7 +95,8 @@ impl Files {
         }
         ctl.run(&["del", "key/3"])?.success()?;
         ctl.run(&["lease", "grant", "1000"])?.success()?;
-        ctl.run(&["compaction", "20"])?.success()?;
+        // Upstream's `hashkv` would continue an unfinished compaction, and so change its copy of the file.
+        ctl.run(&["compaction", "--physical", "20"])?.success()?;
         let snapshot = dir.path().join("s.db");
         ctl.run(&["snapshot", "save", &snapshot.display().to_string()])?.success()?;
         member.stop()?;
