@@ -377,6 +377,11 @@ mod tests {
         };
         assert_eq!(write(&record), fixture);
         assert_eq!(read::<Renewal>(fixture.as_bytes()).unwrap(), record);
+
+        let fixture = include_str!("../tests/golden/records-format-2/shipper-with-keys.json");
+        let record = Renewal { common_keys: Some(vec!["6mv4q47ryef0".to_owned()]), ..record };
+        assert_eq!(write(&record), fixture);
+        assert_eq!(read::<Renewal>(fixture.as_bytes()).unwrap(), record);
     }
 
     #[test]
