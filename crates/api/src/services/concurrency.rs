@@ -106,10 +106,15 @@ pub(super) async fn campaign_until<M: Member>(
         if own_record(&response).is_some_and(|existing| existing.value != request.value) {
             put_if_created_at(&**member, context, &leader, request.value).await?;
         }
-        wait_for_deletions(&**member, context, &prefix, rev - 1, eof).await?;
-        read_own_key(&**member, context, &key, rev).await
+
+        // As in etcd, only a canceled wait withdraws the candidate. Otherwise the key stays for a repeated call.
+        match wait_for_deletions(&**member, context, &prefix, rev - 1, eof).await {
+            Ok(()) => Ok(read_own_key(&**member, context, &key, rev).await),
+            Err(error) if error.status().code == Code::Canceled => Err(error),
+            Err(error) => Ok(Err(error)),
+        }
     };
-    let own = KeyGuard::hold(member, context, &key).during(wait).await?;
+    let own = KeyGuard::hold(member, context, &key).during(wait).await??;
     own.ok_or_else(|| Error::Other("election: session is expired".to_owned()))?;
     Ok(electionpb::CampaignResponse { header: response.header, leader: Some(leader) })
 }

@@ -286,6 +286,29 @@ async fn a_connection_stays_while_it_waits_for_a_lock_or_in_a_campaign() {
     }
 }
 
+/// A deletion that took effect late removed the key with which a repeated call had won.
+#[tokio::test]
+async fn a_failed_lock_has_deleted_its_key_and_a_failed_campaign_keeps_it() {
+    let lock = proto::v3lockpb::LockRequest { name: "name".into(), lease: 7 };
+    let campaign =
+        proto::v3electionpb::CampaignRequest { name: "name".into(), lease: 7, ..Default::default() };
+
+    for (method, message, keys) in [(path::LOCK, frame(&lock), 0), (path::CAMPAIGN, frame(&campaign), 1)] {
+        let fixture = start();
+        let client = fixture.client().await;
+        let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
+        assert_eq!(client.unary(path::LEASE_GRANT, &grant).await.code(), 0);
+        write(&fixture, "name/holder");
+        fixture.member.fails_reads.store(true, std::sync::atomic::Ordering::SeqCst);
+
+        let answer = client.call(request(method), vec![message]).await;
+        assert_eq!(answer.text(), "etcdserver: request timed out", "{method}");
+
+        let own = pb::RangeRequest { key: "name/7".into(), serializable: true, ..Default::default() };
+        assert_eq!(client.unary(path::RANGE, &own).await.only::<pb::RangeResponse>().count, keys, "{method}");
+    }
+}
+
 /// Without a quorum, clients found no member behind their load balancer, or opened their streams on dead connections.
 #[tokio::test]
 async fn connections_and_streams_stay_unless_another_member_is_healthy() {

@@ -49,6 +49,8 @@ pub struct FakeMember {
     next_lease: AtomicI64,
     /// While this is set, proposals wait until the caller gives up.
     pub stuck: AtomicBool,
+    /// Linearizable reads time out, but writes succeed.
+    pub fails_reads: AtomicBool,
     /// While this is true, the responses to applied writes wait. Each of them holds a receiver.
     pub delays_responses: tokio::sync::watch::Sender<bool>,
     /// If this is set, renewals wait at the barrier.
@@ -123,6 +125,7 @@ impl FakeMember {
             moved_to: Mutex::default(),
             next_lease: AtomicI64::new(0x7000),
             stuck: AtomicBool::new(false),
+            fails_reads: AtomicBool::new(false),
             delays_responses: tokio::sync::watch::Sender::new(false),
             passwords: Passwords::new(4),
             bounds: OnceLock::new(),
@@ -211,6 +214,9 @@ impl Member for FakeMember {
 
     async fn read_index(&self) -> Result<(), Error> {
         self.read_indexes.fetch_add(1, Ordering::SeqCst);
+        if self.fails_reads.load(Ordering::SeqCst) {
+            return Err(Error::Timeout);
+        }
         self.fail()
     }
 
