@@ -175,18 +175,17 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
     let is_in_doubt = |voter: &&Member| {
         has_failed(world, voter) || (has_unproven_settings(world, voter) && has_node(voter))
     };
-    // A learner has a new volume and the spec, just as the restored member would.
-    let is_unproven_learner = |member: &&Member| {
-        world.peer(member).is_some_and(|peer| peer.learner) && has_unproven_settings(world, member)
+    // Removing the member on trial ends the trial, but proves nothing. Its replacement will try the spec.
+    let awaits_new_member =
+        voters(world).count() < world.wanted.size && voters(world).all(|voter| is_spec_new(world, voter));
+    let cause = match member(world).or_else(|| voters(world).find(is_in_doubt)) {
+        Some(awaited) => describe_wait(world, awaited),
+        None if awaits_new_member => "a new member must first be ready with the new settings".to_owned(),
+        None => return decision,
     };
-    let awaited = member(world)
-        .or_else(|| voters(world).find(is_in_doubt))
-        .or_else(|| world.current().find(is_unproven_learner));
-    let Some(awaited) = awaited else { return decision };
 
     let text = format!(
-        "the serving members are not stopped yet, because {}. Next: wait, or revert the change to the spec",
-        describe_wait(world, awaited)
+        "the serving members are not stopped yet, because {cause}. Next: wait, or revert the change to the spec"
     );
     Decision::Background(doing(Why::Waiting, text))
 }

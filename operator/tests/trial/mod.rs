@@ -283,10 +283,14 @@ fn deleting_the_pod_on_trial_does_not_keep_the_spec_from_a_crashed_voter() {
 
 #[test]
 fn a_restore_waits_for_the_failing_replacement_of_the_member_on_trial() {
-    for stage in [Stage::Fails(PodFailureKind::Crash), Stage::Waits] {
+    let stages = [Stage::Fails(PodFailureKind::Crash), Stage::Waits, Stage::Ends];
+
+    for (stage, turns) in stages.into_iter().flat_map(|stage| [(stage, 0), (stage, 20)]) {
         let mut cluster = stuck(3, stage);
         cluster.sim.delete_claim("demo-2");
-        cluster.turns(20);
+        if turns > 0 {
+            cluster.turns(turns);
+        }
 
         cluster.sim.order(Source::Archive);
         assert!(
