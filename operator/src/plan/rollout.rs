@@ -47,10 +47,13 @@ fn is_failing_learner(world: &World, peer: &Peer) -> bool {
     peer.learner && world.member_of(peer).is_some_and(|member| member.down_for >= FAILURE_LIMIT)
 }
 
-/// Continues a change of the voters while `decision` waits for a new member that keeps failing.
+/// Continues a change of the voters while `decision` waits for a new member that keeps failing. That member has the spec,
+/// so a voter that gets it may fail too, and the quorum must be able to do without one.
 pub(super) fn pass_failing_learner(world: &World, constraints: &Constraints, decision: Decision) -> Decision {
-    let mut peers = world.roster.iter().flat_map(|roster| &roster.peers);
-    if !matches!(decision, Decision::Hold(_)) || !peers.any(|peer| is_failing_learner(world, peer)) {
+    let may_pass = world.roster.as_ref().is_some_and(|roster| {
+        roster.voters().count() > 2 && roster.peers.iter().any(|peer| is_failing_learner(world, peer))
+    });
+    if !matches!(decision, Decision::Hold(_)) || !may_pass {
         return decision;
     }
 

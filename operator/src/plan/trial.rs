@@ -9,7 +9,8 @@
 //!   voter then takes over the trial. A corrected spec goes to the member on trial. A new member always gets the spec.
 //! - After an OOM kill with the settings of the spec, the change waits for another spec. `allow-stop` gives the killed
 //!   member a new pod instead. Kubernetes remembers only a container's last exit, so another failure erases the kill.
-//! - While a quorum serves, restores and promotions wait too, because they stop all members for one with the spec.
+//! - While a quorum serves, restores and promotions wait too, because they stop all members for one with the spec. They
+//!   also wait for a trial that has not begun, or whose member was removed.
 //!
 //! Nothing here asks why a member fails. So a bad edit during an outage reaches every member that stays down, and needs
 //! a revert.
@@ -175,12 +176,11 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
     let is_in_doubt = |voter: &&Member| {
         has_failed(world, voter) || (has_unproven_settings(world, voter) && has_node(voter))
     };
-    // Removing the member on trial ends the trial, but proves nothing. Its replacement will try the spec.
-    let awaits_new_member =
-        voters(world).count() < world.wanted.size && voters(world).all(|voter| is_spec_new(world, voter));
+    // A voter without a node keeps every trial from beginning.
+    let is_untried = voters(world).all(|voter| is_spec_new(world, voter) && has_node(voter));
     let cause = match member(world).or_else(|| voters(world).find(is_in_doubt)) {
         Some(awaited) => describe_wait(world, awaited),
-        None if awaits_new_member => "a new member must first be ready with the new settings".to_owned(),
+        None if is_untried => "a member must first be ready with the new settings".to_owned(),
         None => return decision,
     };
 

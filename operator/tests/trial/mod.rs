@@ -305,6 +305,63 @@ fn a_restore_waits_for_the_failing_replacement_of_the_member_on_trial() {
 }
 
 #[test]
+fn a_restore_waits_until_a_member_has_served_with_the_spec() {
+    const CRASH: Stage = Stage::Fails(PodFailureKind::Crash);
+    let scale_down_after_trial = || {
+        let mut cluster = settled(4);
+        cluster.sim.edit_badly(CRASH);
+        cluster.turns(20);
+        cluster.sim.size = 3;
+        cluster
+    };
+    let replace_member = || {
+        let mut cluster = settled(3);
+        cluster.sim.lose_volume("demo-1");
+        cluster.sim.edit_badly(CRASH);
+        cluster
+    };
+    let edit_only = || {
+        let mut cluster = settled(3);
+        cluster.sim.edit_badly(CRASH);
+        cluster
+    };
+    let beginnings: [fn() -> Sequence; 3] = [scale_down_after_trial, replace_member, edit_only];
+
+    for (number, begin) in beginnings.into_iter().enumerate() {
+        let mut cluster = begin();
+        cluster.sim.order(Source::Archive);
+
+        let status = cluster.turns(60);
+        assert!(
+            status.restore.as_ref().is_some_and(|text| text.contains("revert the change")),
+            "{number}: {status:?}"
+        );
+        assert!(cluster.sim.has_quorum() && cluster.sim.world().epoch() == 1, "{number}");
+
+        cluster.sim.template = 0;
+        cluster.converge();
+        assert!(cluster.sim.ended[0].is_ok(), "{number}");
+    }
+}
+
+#[test]
+fn a_voter_that_the_quorum_needs_does_not_follow_a_failing_new_member() {
+    let stages = [Stage::Fails(PodFailureKind::Crash), Stage::Waits, Stage::Ends];
+
+    for (stage, size) in stages.into_iter().flat_map(|stage| [(stage, 1), (stage, 2)]) {
+        let mut cluster = settled(size);
+        cluster.sim.size += 1;
+        cluster.sim.edit_badly(stage);
+
+        let status = cluster.turns(80);
+        assert!(cluster.sim.has_quorum() && status.says("revert the change"), "{stage:?} {size}: {status:?}");
+
+        cluster.sim.template = 0;
+        cluster.converge();
+    }
+}
+
+#[test]
 fn an_earlier_oom_kill_does_not_hold_a_revert() {
     let mut cluster = settled(3);
     cluster.sim.kill_for_memory("demo-3", 2);
