@@ -67,6 +67,11 @@ impl Maintenance {
         self.passes.ignore_running_listing();
     }
 
+    /// Starts no full backup before this monotonic time.
+    pub fn postpone_full_backups(&mut self, until: Duration) {
+        self.full_backups.postpone(until);
+    }
+
     /// Counts an uploaded log object.
     pub fn count_object(&mut self) {
         self.passes.count_object();

@@ -75,6 +75,8 @@ pub struct Claim {
     encrypts: bool,
     /// This member's public keys, in the form of [`Renewal::common_keys`].
     keys: Option<Vec<String>>,
+    /// Until when the previous holder may upload, because it has not yet noticed the takeover.
+    overlap_end: Duration,
     /// Whether the [`Report`] has changed since the last renewal. If so, the claim record is renewed early to publish
     /// it.
     has_update: bool,
@@ -118,6 +120,7 @@ impl Claim {
             gone: None,
             encrypts: false,
             keys: None,
+            overlap_end: Duration::ZERO,
             has_update: false,
             can_overwrite: true,
         }
@@ -155,6 +158,12 @@ impl Claim {
     #[doc(hidden)]
     pub fn lacks_common_key(&self) -> bool {
         self.own.common_keys.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Returns the monotonic time after which the previous holder begins no upload.
+    #[doc(hidden)]
+    pub fn overlap_end(&self) -> Duration {
+        self.overlap_end
     }
 
     /// Records that a restore of the newest entries reads only objects that this member has encrypted.
@@ -313,6 +322,7 @@ impl Claim {
             // This member is about to take over. Its first claim record only copies the outdated status of the previous
             // holder, so schedule an early renewal to publish the current status.
             self.has_update = true;
+            self.overlap_end = now + timeout(&record);
             if holder.shipped > own.shipped {
                 (own.shipped, own.until) = (holder.shipped, holder.until);
                 let report = record.report.clone().unwrap_or_default();
@@ -753,6 +763,25 @@ mod tests {
         let catalog = store.catalog().await.unwrap();
         assert_eq!(stored_until(&store, &catalog, 1).await.unwrap(), Some(Moment(9)));
         assert_eq!(stored_until(&store, &catalog, 2).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn a_displaced_holder_stops_by_the_end_of_the_overlap() {
+        for interval in [INTERVAL, Duration::from_secs(10), LONGEST_INTERVAL] {
+            let store = Store::in_memory();
+            let claim_of = |member| {
+                let own =
+                    Shipper { member: MemberId(member), nonce: member.to_string(), ..Shipper::default() };
+                Claim::new(1, 0, own, Duration::ZERO)
+            };
+            let (mut displaced, mut successor) = (claim_of(1).with_interval(interval), claim_of(2));
+            let (now, stored) = (Duration::from_secs(100), (1, Moment(1)));
+            assert_eq!(displaced.poll(&store, now, stored).await.unwrap(), Role::Ships);
+
+            successor.give_up_on(Some(MemberId(1)));
+            assert_eq!(successor.poll(&store, now, stored).await.unwrap(), Role::Ships);
+            assert!(displaced.holds(now + interval) && !displaced.holds(successor.overlap_end()));
+        }
     }
 
     #[tokio::test]
