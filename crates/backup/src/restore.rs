@@ -26,10 +26,6 @@ use crate::revision_check::{Mismatch, RevisionCheck};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, Moment, Plan, PlanError, Progress, Replay, ReplayError, Target};
 
-/// How many full backups a restore skips because it lacks their key. Each one may cost a listing of the archive, so
-/// a wrong key must not lead through all of them.
-const MAX_LOCKED_FULLS: usize = 3;
-
 /// A progress notification from a restore.
 #[derive(Debug)]
 pub enum Event<'a> {
@@ -188,7 +184,7 @@ pub async fn restore_observed(
         let name = Name::Full(plan.full.name);
         if damage.needs_key_or_upgrade() {
             locked.push((plan.full.name, damage));
-            if store.identities().is_empty() || locked.len() > MAX_LOCKED_FULLS {
+            if store.identities().is_empty() {
                 return Err(locked_error(locked));
             }
         } else {

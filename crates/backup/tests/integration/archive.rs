@@ -399,7 +399,7 @@ async fn put_locked_full(store: &Store, index: u64) -> Name {
 
 #[tokio::test]
 async fn full_backups_for_another_key_are_skipped() {
-    for indexes in [&[13][..], &[10], &[10, 11, 12]] {
+    for indexes in [&[13][..], &[10], &[10, 11, 12, 13]] {
         let (member, store) = shipped().await;
         for index in indexes {
             put_locked_full(&store, *index).await;
@@ -417,7 +417,6 @@ async fn a_restore_asks_for_the_key_of_a_full_backup_that_it_cannot_replace() {
         ("ahead of the log", &[14][..], &[KEY][..], vec![]),
         ("after a gap", &[13], &[KEY], vec![Name::Log(log_name(0, 10, 11))]),
         ("the only one", &[13], &[KEY], vec![Name::Full(full_name(1, 1)), Name::Full(full_name(9, 9))]),
-        ("too many", &[10, 11, 12, 13], &[KEY], vec![]),
         ("no key at all", &[13], &[], vec![]),
     ] {
         let (_, store) = shipped().await;
