@@ -32,7 +32,7 @@ impl Outcome {
         let keys = match self.keys {
             Keys::Counted(1) => "1 key".to_owned(),
             Keys::Counted(keys) => format!("{keys} keys"),
-            Keys::Uncounted { advice } => format!("keys not counted ({advice})"),
+            Keys::Uncounted { advice } => format!("objects NOT CHECKED and keys not counted ({advice})"),
         };
         let doubt = if self.is_unverified { "NOT VERIFIED, " } else { "" };
         let gaps = list_gaps(&self.gaps);

@@ -65,7 +65,7 @@ fn dry_run(choice: &Choice, flags: &Flags, file_list: Option<&FileList>) -> Resu
     let outcome = match files::scratch(&parent) {
         Ok(scratch) => match rebuild(choice, &scratch.disk, &scratch.dir.join("db")) {
             Err(refusal) if refusal.reason == Reason::CannotDecrypt && flags.text("identity").is_empty() => {
-                Outcome::estimate(choice, "pass --identity to count them")
+                Outcome::estimate(choice, "pass --identity")
             }
             rebuilt => {
                 let outcome = rebuilt?;
@@ -77,9 +77,7 @@ fn dry_run(choice: &Choice, flags: &Flags, file_list: Option<&FileList>) -> Resu
                 outcome
             }
         },
-        Err(_) if parent.is_empty() => {
-            Outcome::estimate(choice, "pass a writable --scratch-dir to count them")
-        }
+        Err(_) if parent.is_empty() => Outcome::estimate(choice, "pass a writable --scratch-dir"),
         Err(failure) => return Err(failure.into()),
     };
     let mut report = outcome.report(true);

@@ -10,6 +10,8 @@ use interop::scripts::put;
 use interop::utl::{Ran, Utl};
 use proto::etcdserverpb as pb;
 
+use super::place::Place;
+use super::run;
 use crate::corruption::page_checksums::database;
 
 pub fn enable_auth(member: &Member) -> anyhow::Result<()> {
@@ -91,5 +93,36 @@ fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Re
         );
     }
     ensure!(restore(&member, &["--to-revision=2"])?.code == 0);
+    Ok(())
+}
+
+#[test]
+fn a_mark_restores_the_access_rules_from_before_an_offline_change() -> anyhow::Result<()> {
+    let changes = [
+        &["auth", "disable", "--data-dir=data"][..],
+        &["auth", "reset-root", "--data-dir=data", "--new-password=new", "--bcrypt-cost=4"],
+    ];
+
+    for change in changes {
+        let place = Place::directory()?;
+        let flags = ["--backup-url", &place.url, "--bcrypt-cost=4", "--backup-interval=100ms"];
+        let mut member = Member::start(&subject(), &flags)?;
+        ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put("secret", ""))?;
+        place.wait_stored(1, 2)?;
+        enable_auth(&member)?;
+        run(&member, &["--user=root:old", "backup", "mark", "before"])?;
+        member.stop()?;
+
+        // The dry run's first line names the full backup that it has used.
+        let before = place.expect(0, "restore --dry-run --to-mark=before")?;
+        etcdutl(&member, change)?;
+        member.run()?;
+        member.stop()?;
+
+        let full_backups = std::fs::read_dir(place.url.trim_start_matches("file://").to_owned() + "/full")?;
+        ensure!(full_backups.count() == 2);
+        let after = place.expect(0, "restore --dry-run --to-mark=before")?;
+        ensure!(after == before, "{before}\n{after}");
+    }
     Ok(())
 }
