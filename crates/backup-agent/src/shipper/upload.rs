@@ -210,8 +210,11 @@ impl Shipping {
         if state.claim.lacks_common_key() {
             let error = "--backup-encrypt-to has no key in common with earlier uploads, and no full backup follows them yet";
             self.reporter.report_error(Operation::Gap, error);
-            // An upload with the other key that followed the full backup would make it useless.
-            maintenance.postpone_full_backups(state.claim.overlap_end());
+            // An upload with the other key that followed the full backup would make it useless. An offline change cannot
+            // wait, because the archive has no other record of it.
+            if !self.has_offline_change() {
+                maintenance.postpone_full_backups(state.claim.overlap_end());
+            }
             maintenance.require_full_backup(chunker.stored.index);
         }
         (chunker, maintenance)

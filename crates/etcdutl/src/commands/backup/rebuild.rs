@@ -82,15 +82,36 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
     let gaps = gaps(choice, &replayed);
     gaps.iter().for_each(rebuild_report::warn_gap);
 
+    let passed_mark = passed_mark(choice, plan.as_ref(), disk, db)?;
+    passed_mark.into_iter().for_each(rebuild_report::warn_passed_mark);
+
     Ok(Outcome {
         restored: replayed.restored,
         plan,
         earliest_time: replayed.earliest_time,
         keys: Keys::Counted(live_keys.map_or_else(|| count_keys(disk, db), Ok)?),
         gaps,
-        is_unverified: replayed.is_unverified,
+        is_unverified: replayed.is_unverified || passed_mark.is_some(),
         is_imported: choice.is_imported,
     })
+}
+
+/// Returns the time of the target's mark, if the database may hold a later run of `etcdutl auth`. That tool adds no log
+/// entry, so a full backup with its change can have the mark's index. It needs a root user.
+fn passed_mark(
+    choice: &Choice,
+    plan: Option<&Plan>,
+    disk: &Arc<dyn Disk>,
+    db: &Path,
+) -> Result<Option<Moment>, Failure> {
+    let Some((mark, plan)) = choice.mark.as_ref().zip(plan) else { return Ok(None) };
+    if plan.full.name.index != mark.index || plan.full.name.time <= mark.time {
+        return Ok(None);
+    }
+
+    let tx = files::open_to_read(disk.clone(), db, Duration::ZERO)?.read();
+    let Some(users) = tx.bucket(BucketId::AuthUsers.name())? else { return Ok(None) };
+    Ok(users.get(b"root")?.map(|_| mark.time))
 }
 
 /// Also returns [`Outcome::plan`], and the number of keys if the replay has created a revision.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use backup::Moment;
 use backup::layout::Name;
 use backup::restore::{Damage, Restored};
 use gotext::json_writer::Object;
@@ -125,6 +126,14 @@ pub fn warn_unverified(index: u64) {
          backup. In that case, restore a point before that change or after the next full backup. In an imported \
          archive, the entries after the newer snapshot are never verified",
         &[("index", index.into())],
+    );
+}
+
+pub(super) fn warn_passed_mark(time: Moment) {
+    log::warn(
+        "THE RESULT IS NOT VERIFIED: the full backup was taken after the mark. If etcdutl auth was run in between, the \
+         result includes that change. In that case, restore the mark's time with --to-time",
+        &[("time", time.to_string().into())],
     );
 }
 

@@ -59,6 +59,8 @@ pub struct Choice {
     pub refuses_gaps: bool,
     /// An imported archive has no times.
     pub is_imported: bool,
+    /// The mark, if the target is one.
+    pub mark: Option<Mark>,
 }
 
 /// Describes where an archive ends, if it ends before the time given with `--to-time`.
@@ -214,15 +216,14 @@ impl Wanted {
         self.choose_in(Archive::read(store).await?).await
     }
 
-    async fn choose_in(&self, mut archive: Archive) -> Result<Choice, Refusal> {
+    async fn choose_in(&self, archive: Archive) -> Result<Choice, Refusal> {
         archive.require_data()?;
         self.timeline.map_or(Ok(()), |timeline| archive.require_timeline(timeline))?;
-        let (target, timeline) = match &self.point {
-            WantedPoint::Target(target) => (*target, self.timeline),
+        let (target, timeline, mark) = match &self.point {
+            WantedPoint::Target(target) => (*target, self.timeline, None),
             WantedPoint::Mark(name) => {
                 let mark = self.find_mark(&archive, name).await?;
-                avoid_full_backups_after(&mark, &mut archive).await?;
-                (Target::Index(mark.index), Some(mark.line))
+                (Target::Index(mark.index), Some(mark.line), Some(mark))
             }
         };
         let is_imported = records::is_imported(&archive.store, &archive.catalog).await?;
@@ -255,6 +256,7 @@ impl Wanted {
             has_lost_end,
             refuses_gaps: self.refuses_gaps,
             is_imported,
+            mark,
         })
     }
 
@@ -368,23 +370,6 @@ async fn find_gaps(archive: &Archive, plan: &Plan) -> Result<Vec<Gap>, Refusal> 
     );
     gaps.extend(missing_tail(store, catalog, plan.line).await?);
     Ok(gaps)
-}
-
-/// Leaves out the full backups that were taken after a mark at the mark's own entry, unless the restore needs them. They
-/// may hold a change by `etcdutl auth`, which adds no entry.
-async fn avoid_full_backups_after(mark: &Mark, archive: &mut Archive) -> Result<(), Refusal> {
-    let fulls = archive.catalog.fulls(mark.line).iter().map(|full| full.name);
-    let later = Vec::from_iter(fulls.filter(|full| full.index == mark.index && full.time > mark.time));
-    let Some(first) = later.first() else { return Ok(()) };
-
-    let mut without_them = archive.catalog.clone();
-    archive.store.extend_before(&mut without_them, first).await?;
-    without_them.forget_all(&Vec::from_iter(later.into_iter().map(Name::Full)));
-
-    if without_them.plan(Target::Index(mark.index), Some(mark.line)).is_ok() {
-        archive.catalog = without_them;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

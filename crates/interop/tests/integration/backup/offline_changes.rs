@@ -97,7 +97,7 @@ fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Re
 }
 
 #[test]
-fn a_mark_restores_the_access_rules_from_before_an_offline_change() -> anyhow::Result<()> {
+fn a_restore_to_a_mark_warns_if_it_may_include_a_later_offline_change() -> anyhow::Result<()> {
     let changes = [
         &["auth", "disable", "--data-dir=data"][..],
         &["auth", "reset-root", "--data-dir=data", "--new-password=new", "--bcrypt-cost=4"],
@@ -113,16 +113,22 @@ fn a_mark_restores_the_access_rules_from_before_an_offline_change() -> anyhow::R
         run(&member, &["--user=root:old", "backup", "mark", "before"])?;
         member.stop()?;
 
-        // The dry run's first line names the full backup that it has used.
         let before = place.expect(0, "restore --dry-run --to-mark=before")?;
+        ensure!(!before.contains("NOT VERIFIED"), "{before}");
+
         etcdutl(&member, change)?;
         member.run()?;
         member.stop()?;
 
-        let full_backups = std::fs::read_dir(place.url.trim_start_matches("file://").to_owned() + "/full")?;
-        ensure!(full_backups.count() == 2);
         let after = place.expect(0, "restore --dry-run --to-mark=before")?;
-        ensure!(after == before, "{before}\n{after}");
+        ensure!(after.contains("1 key, NOT VERIFIED"), "{after}");
+
+        // The advised restore uses the earlier full backup, which the first line of a dry run names.
+        let mark = std::fs::read(place.url.trim_start_matches("file://").to_owned() + "/marks/before.json")?;
+        let time = backup::records::read::<backup::records::Mark>(&mark)?.time;
+        let advised = place.expect(0, &format!("restore --dry-run --to-time={time}"))?;
+        let full_backup = |text: &str| text.split(", then ").next().map(str::to_owned);
+        ensure!(full_backup(&advised) == full_backup(&before), "{before}\n{advised}");
     }
     Ok(())
 }
