@@ -28,7 +28,7 @@ spec:
     spec:
       containers:
       - name: etcd
-        image: localhost/official/etcd:v3.7.1
+        image: localhost/official/etcd:vVERSION
         env:
         - name: NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
