@@ -16,12 +16,16 @@ use super::moves::{is_outdated, move_member, other_voters};
 use super::report::Problem;
 use super::settings::{has_settings_of_spec, has_unproven_settings, is_move_pending};
 use super::step::{Why, doing};
-use super::world::{Member, World};
+use super::world::{Member, Peer, World};
 use super::{Constraints, Decision, admission, pods, safety, stops, trial};
 use crate::api::names;
 
 /// A member that is down for this long keeps failing. The kubelet restarts a container sooner after its first crashes.
-pub(super) const FAILURE_LIMIT: Duration = Duration::from_secs(40);
+const FAILURE_LIMIT: Duration = Duration::from_secs(40);
+
+pub(super) fn is_failing_learner(world: &World, peer: &Peer) -> bool {
+    peer.learner && world.member_of(peer).is_some_and(|member| member.down_for >= FAILURE_LIMIT)
+}
 
 /// Moves a member that fails.
 pub(super) fn move_failing(world: &World, constraints: &Constraints) -> Option<Decision> {

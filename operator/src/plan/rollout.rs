@@ -3,7 +3,7 @@
 use doctor::state::Action;
 
 use super::moves::{is_last_moved, is_outdated, move_member};
-use super::repair::FAILURE_LIMIT;
+use super::repair::is_failing_learner;
 use super::settings::{has_unproven_settings, rejection};
 use super::step::{Why, doing};
 use super::world::{Member, Peer, Pod, Roster, Run, World};
@@ -43,17 +43,10 @@ pub(super) fn unfinished_count(world: &World) -> Option<usize> {
     Some(remaining(world, roster).len() + roster.peers.iter().filter(|peer| !peer.serves).count())
 }
 
-fn is_failing_learner(world: &World, peer: &Peer) -> bool {
-    peer.learner && world.member_of(peer).is_some_and(|member| member.down_for >= FAILURE_LIMIT)
-}
-
-/// Continues a change of the voters while `decision` waits for a new member that keeps failing. That member has the spec,
-/// so a voter that gets it may fail too, and the quorum must be able to do without one.
+/// Continues a change while `decision` waits for a new member that keeps failing. The change may be what that member needs.
 pub(super) fn pass_failing_learner(world: &World, constraints: &Constraints, decision: Decision) -> Decision {
-    let may_pass = world.roster.as_ref().is_some_and(|roster| {
-        roster.voters().count() > 2 && roster.peers.iter().any(|peer| is_failing_learner(world, peer))
-    });
-    if !matches!(decision, Decision::Hold(_)) || !may_pass {
+    let mut peers = world.roster.iter().flat_map(|roster| &roster.peers);
+    if !matches!(decision, Decision::Hold(_)) || !peers.any(|peer| is_failing_learner(world, peer)) {
         return decision;
     }
 

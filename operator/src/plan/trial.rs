@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use super::repair::is_failing_learner;
 use super::report::Problem;
 use super::settings::{has_settings_of_spec, has_unproven_settings, is_move_pending, is_spec_new, rejection};
 use super::step::{Note, Step, Why, doing};
@@ -134,6 +135,13 @@ pub(super) fn restart_obstacle(world: &World, voter: &Member) -> Option<String> 
         return None;
     }
 
+    // A new member has the spec. If it keeps failing, this voter may fail too, so the quorum must be able to do without it.
+    if let Some(roster) = world.roster.as_ref().filter(|roster| roster.voters().count() <= 2)
+        && let Some(learner) = roster.peers.iter().find(|peer| is_failing_learner(world, peer))
+    {
+        return Some(format!("the new member {} keeps failing", learner.name));
+    }
+
     // A repaired or new member has had no trial, but a rolling restart gives it the same time to fail.
     let is_in_doubt = |other: &&Member| has_settings_of_spec(world, other) && !has_passed(other);
     let awaited = member(world).or_else(|| voters(world).find(is_in_doubt))?;
@@ -176,8 +184,9 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
     let is_in_doubt = |voter: &&Member| {
         has_failed(world, voter) || (has_unproven_settings(world, voter) && has_node(voter))
     };
-    // A voter without a node keeps every trial from beginning.
-    let is_untried = voters(world).all(|voter| is_spec_new(world, voter) && has_node(voter));
+    // No trial begins while a voter has no node, or for an edit that leaves the pods as they are.
+    let is_untried =
+        voters(world).all(|voter| is_spec_new(world, voter) && !world.is_updated(voter) && has_node(voter));
     let cause = match member(world).or_else(|| voters(world).find(is_in_doubt)) {
         Some(awaited) => describe_wait(world, awaited),
         None if is_untried => "a member must first be ready with the new settings".to_owned(),

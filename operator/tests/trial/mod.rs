@@ -362,6 +362,75 @@ fn a_voter_that_the_quorum_needs_does_not_follow_a_failing_new_member() {
 }
 
 #[test]
+fn a_corrected_image_reaches_a_failing_new_member() {
+    let stages = [Stage::Fails(PodFailureKind::Image), Stage::Fails(PodFailureKind::Crash), Stage::Waits];
+    let grow: fn(&mut Sim) = |sim| sim.size += 2;
+    let replace: fn(&mut Sim) = |sim| sim.delete_claim("demo-2");
+    let cases = [(1, grow), (2, grow), (3, grow), (3, replace), (5, replace)];
+
+    for (stage, (size, add_member)) in stages.into_iter().flat_map(|stage| cases.map(|case| (stage, case))) {
+        let mut cluster = settled(size);
+        cluster.sim.bad_images.insert("mistyped".to_owned(), stage);
+        cluster.sim.set_image("mistyped");
+        cluster.turns(if size < 3 { 1 } else { 10 });
+        add_member(&mut cluster.sim);
+        cluster.turns(40);
+        assert!(cluster.sim.has_quorum(), "{stage:?} {size}");
+
+        cluster.sim.set_image("corrected");
+        cluster.converge();
+    }
+}
+
+#[test]
+fn allow_stop_gives_a_voter_the_spec_beside_a_failing_new_member() {
+    for size in [1, 2] {
+        let mut cluster = settled(size);
+        cluster.sim.class = "none".to_owned();
+        cluster.sim.size += 1;
+        cluster.turns(20);
+
+        cluster.sim.edit();
+        cluster.turns(20);
+        assert_eq!(cluster.sim.settings_of("demo-1"), Some(0), "{size}");
+
+        cluster.sim.allowed_stops.push("demo-1".to_owned());
+        cluster.turns(20);
+        assert_eq!(cluster.sim.settings_of("demo-1"), Some(1), "{size}");
+    }
+}
+
+#[test]
+fn a_restart_with_unchanged_settings_passes_a_failing_new_member() {
+    for size in [1, 3] {
+        let mut cluster = settled(size);
+        cluster.sim.class = "none".to_owned();
+        cluster.sim.size += 1;
+        cluster.turns(20);
+
+        let before = cluster.sim.pod_of("demo-1");
+        cluster.sim.restarts += 1;
+        cluster.turns(40);
+        assert_ne!(cluster.sim.pod_of("demo-1"), before, "{size}");
+    }
+}
+
+#[test]
+fn an_edit_that_changes_no_pod_holds_no_restore() {
+    for size in [1, 3, 5] {
+        let mut cluster = settled(size);
+        let before = pods(&cluster.sim);
+        cluster.sim.has_explicit_default = true;
+        cluster.turns(20);
+        assert_eq!(pods(&cluster.sim), before);
+
+        cluster.sim.order(Source::Archive);
+        cluster.converge();
+        assert!(cluster.sim.ended[0].is_ok(), "{size}");
+    }
+}
+
+#[test]
 fn an_earlier_oom_kill_does_not_hold_a_revert() {
     let mut cluster = settled(3);
     cluster.sim.kill_for_memory("demo-3", 2);

@@ -151,6 +151,8 @@ pub struct Sim {
     newest_template: u32,
     /// How often `kubectl etcd restart` has run.
     pub restarts: u32,
+    /// Whether the spec spells out a default, which changes the settings but no pod.
+    pub has_explicit_default: bool,
     /// The node pool that each number of settings selects. The others fit on any node.
     pools: BTreeMap<u32, u32>,
     /// Whether a recorded move has ended without a stop.
@@ -275,6 +277,7 @@ impl Sim {
             template: 0,
             newest_template: 0,
             restarts: 0,
+            has_explicit_default: false,
             pools: BTreeMap::new(),
             has_withdrawn_move: false,
             flaws: Vec::new(),
@@ -419,6 +422,9 @@ impl Sim {
             PodSettings { priority_class_name: Some(self.template.to_string()), ..PodSettings::default() };
         if self.restarts > 0 {
             pod.annotations.insert("kubectl.kubernetes.io/restartedAt".to_owned(), self.restarts.to_string());
+        }
+        if self.has_explicit_default {
+            pod.resources = Some(Default::default());
         }
 
         let release = self.noted.release.as_ref().unwrap_or(&self.wanted).clone();
