@@ -91,6 +91,12 @@ func startClients() {
 	go watchAnyMember()
 }
 
+// stopClients waits for the requests in flight. The history lacks them until then, although they may have changed keys.
+func stopClients() {
+	stopping.Store(true)
+	clients.Wait()
+}
+
 // useKeys stays with one member, so that a fault of another does not slow it. Every third client only reads.
 func useKeys(slot int) {
 	kinds := []string{"put", "put", "put", "put", "swap", "swap", "delete", "get", "get"}

@@ -90,8 +90,7 @@ func testCluster() {
 		runEpisodes()
 	}
 
-	stopping.Store(true)
-	clients.Wait()
+	stopClients()
 	if !failed() {
 		drain()
 		settle()
