@@ -62,7 +62,9 @@ fn are_its_own(world: &World, member: &Member, settings: &Settings) -> bool {
 /// Returns whether a member's pod has the settings of the spec. If such a pod is outdated, it lacks only a requested
 /// restart or what belongs to no member, such as the trusted CAs, so its move tries nothing new.
 pub(super) fn has_settings_of_spec(world: &World, member: &Member) -> bool {
-    member.pod_settings().is_some_and(|in_pod| in_pod.is_equivalent(&world.wanted.settings))
+    // Different settings can give the same pod, for example if one of them spells out a default.
+    world.is_updated(member)
+        || member.pod_settings().is_some_and(|in_pod| in_pod.is_equivalent(&world.wanted.settings))
 }
 
 /// Returns the settings of a member's next pod: its own if `as_before` is set, and otherwise the spec.

@@ -128,10 +128,9 @@ pub(super) fn blocking_repair<'a>(world: &'a World, voter: &Member) -> Option<&'
     member(world).filter(|tried| tried.name != voter.name)
 }
 
-/// Returns why the serving `voter` must keep its settings.
+/// Returns why the serving `voter` must not be restarted with the spec.
 pub(super) fn restart_obstacle(world: &World, voter: &Member) -> Option<String> {
-    let tries_nothing = has_settings_of_spec(world, voter) || !is_spec_new(world, voter);
-    if tries_nothing || safety::is_allowed(world, &voter.name) {
+    if safety::is_allowed(world, &voter.name) {
         return None;
     }
 
@@ -140,6 +139,11 @@ pub(super) fn restart_obstacle(world: &World, voter: &Member) -> Option<String> 
         && let Some(learner) = roster.peers.iter().find(|peer| is_failing_learner(world, peer))
     {
         return Some(format!("the new member {} keeps failing", learner.name));
+    }
+
+    let tries_nothing = has_settings_of_spec(world, voter) || !is_spec_new(world, voter);
+    if tries_nothing {
+        return None;
     }
 
     // A repaired or new member has had no trial, but a rolling restart gives it the same time to fail.
@@ -194,7 +198,8 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
     };
 
     let text = format!(
-        "the serving members are not stopped yet, because {cause}. Next: wait, or revert the change to the spec"
+        "the serving members are not stopped yet, because {cause}. Next: wait, or revert the change to the spec. If an \
+         upgrade of the operator has changed the default image, set spec.image to the earlier one"
     );
     Decision::Background(doing(Why::Waiting, text))
 }

@@ -401,8 +401,8 @@ fn allow_stop_gives_a_voter_the_spec_beside_a_failing_new_member() {
 }
 
 #[test]
-fn a_restart_with_unchanged_settings_passes_a_failing_new_member() {
-    for size in [1, 3] {
+fn a_restart_passes_a_failing_new_member_only_if_the_quorum_can_spare_a_voter() {
+    for size in [1, 2, 3] {
         let mut cluster = settled(size);
         cluster.sim.class = "none".to_owned();
         cluster.sim.size += 1;
@@ -411,7 +411,21 @@ fn a_restart_with_unchanged_settings_passes_a_failing_new_member() {
         let before = cluster.sim.pod_of("demo-1");
         cluster.sim.restarts += 1;
         cluster.turns(40);
-        assert_ne!(cluster.sim.pod_of("demo-1"), before, "{size}");
+        assert_eq!(cluster.sim.pod_of("demo-1") != before, size == 3, "{size}");
+    }
+}
+
+#[test]
+fn an_oom_kill_after_an_edit_that_changes_no_pod_pauses_nothing() {
+    for size in [1, 2, 3] {
+        let mut cluster = settled(size);
+        cluster.sim.has_explicit_default = true;
+        cluster.sim.size += 2;
+        cluster.converge();
+        cluster.turns(20);
+
+        cluster.sim.kill_for_memory(&format!("demo-{}", size + 2), 2);
+        assert_eq!(cluster.turns(20).stalled(), None, "{size}");
     }
 }
 
