@@ -110,8 +110,8 @@ impl Caller {
 /// Writes and reads through both proxies concurrently. A read through retcd's proxy never returns a value older than
 /// the last acknowledged write.
 ///
-/// The upstream proxy is not checked. If two concurrent reads both request ownership of a key, it can keep serving a
-/// stale value after it has released the key.
+/// The upstream proxy has a single reader, whose values are not checked. If two concurrent reads both request ownership
+/// of a key, that proxy can serve a stale value, or miss the request to release the key and so block its writers.
 fn at_once(fronts: &[Front; 2], retcd: [bool; 2]) -> anyhow::Result<()> {
     const KEYS: usize = 3;
     const WRITES: u64 = 30;
@@ -128,7 +128,8 @@ fn at_once(fronts: &[Front; 2], retcd: [bool; 2]) -> anyhow::Result<()> {
             }
             anyhow::Ok(())
         }));
-        let readers = try_join_all((0..4).map(|reader| async move {
+        let readers = (0..4).filter(|&reader| reader < 2 || retcd[reader % 2]);
+        let readers = try_join_all(readers.map(|reader| async move {
             let mut round = reader;
             while acknowledged.iter().any(|done| done.load(Ordering::SeqCst) < WRITES) {
                 round += 1;
