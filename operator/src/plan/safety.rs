@@ -48,9 +48,17 @@ pub(super) fn start_obstacle(world: &World, member: &Member) -> Option<String> {
     Some(format!("{} might not start again, because {reason}", member.name))
 }
 
-/// Checks that a learner reports no fault, if the quorum would depend on it as a voter. etcd checks only that its Raft
-/// index is within 10 % of the leader's, which stays true for long after its disk has stalled.
+/// Checks that a learner reaches the leader, and reports no fault if the quorum would depend on it as a voter. etcd checks
+/// only that its Raft index is within 10 % of the leader's, which stays true for long after a cut or a stall of its disk.
 pub(super) fn promotion_obstacle(world: &World, roster: &Roster, learner: &Peer) -> Option<String> {
+    // A learner never campaigns, so it still names the leader when it is cut off.
+    if let Some((state, leader)) = world.state.member(learner.id).zip(world.state.member(roster.leader))
+        && learner.serves
+        && state.is_linked_with(leader) == Some(false)
+    {
+        return Some(format!("it is not connected to {}. Next: check the network between them", leader.name));
+    }
+
     let serving = roster.voters().filter(|peer| peer.serves).count();
     if quorum::is_reached(serving, roster.voters().count() + 1) {
         return None;

@@ -541,6 +541,30 @@ fn a_quorum_is_not_made_to_depend_on_a_faulty_learner() {
 }
 
 #[test]
+fn a_learner_is_not_promoted_while_it_is_cut_off_from_the_leader() {
+    for (from, to) in [(1, 3), (2, 3), (3, 5)] {
+        let mut sim = settled(from);
+        sim.size = to;
+        let learner = loop {
+            sim.tick();
+            match sim.plan() {
+                Next::Do(Step::Promote { id, .. }, _) => break id,
+                Next::Do(step, _) => sim.take(&step),
+                next => assert!(!matches!(next, Next::Settled)),
+            }
+        };
+
+        sim.cut_link = Some([learner, sim.id_of(&sim.leader().unwrap())]);
+        wait(&mut sim);
+        assert_eq!(sim.world().roster.unwrap().voters().count(), from);
+        assert!(sim.condition("Progressing").1.ends_with("Next: check the network between them"));
+
+        sim.cut_link = None;
+        settle(&mut sim);
+    }
+}
+
+#[test]
 fn a_removed_member_keeps_its_pvc_while_the_last_voter_has_lost_its_persistent_volume() {
     let mut sim = settled(2);
     sim.size = 1;

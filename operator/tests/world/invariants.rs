@@ -30,7 +30,7 @@ pub(super) struct Invariants {
     tried: Option<String>,
     /// The member of the recorded move, if it was serving then. It gets the spec even if someone else stops it.
     chosen: Option<String>,
-    /// The voters that were already failing when they got their settings, while none was trying any.
+    /// The voters that were already failing when they got their settings, outside a trial or without a quorum.
     pub(super) repaired: BTreeSet<String>,
 }
 
@@ -61,7 +61,7 @@ impl Invariants {
         if sim.serves_clients(name) || (self.tried.is_some() && sim.allowed_stops.contains(name)) {
             self.tried = Some(name.clone());
             self.repaired.remove(name);
-        } else if self.tried.is_none() {
+        } else if self.tried.is_none() || !sim.has_quorum() {
             self.repaired.insert(name.clone());
         }
     }
@@ -99,6 +99,8 @@ impl Invariants {
         let is_small = sim.size < 3 && serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
         // Clients do not use the pod that has bootstrapped the cluster.
         let is_unused = sim.pods.values().all(|pod| pod.run == Run::First && !pod.voter);
+        // Nothing shows this quorum to the operator, and a recovery from a lost one needs the fences.
+        let is_hidden = sim.is_filtered && !sim.pods.keys().any(|name| sim.is_ready(name));
 
         match step {
             Step::Note(Note::Epoch(epoch, _)) => {
@@ -159,8 +161,10 @@ impl Invariants {
         let is_replaced = |name| {
             sim.records.get(name).is_some_and(|record| record.epoch < sim.noted.epoch || record.raising)
         };
-        let is_requested =
-            stopped.is_some_and(|name| sim.size == 0 || is_small || is_unused || is_replaced(name));
+        let is_requested = stopped.is_some_and(|name| {
+            let is_fenced_unseen = is_hidden && sim.fenced.contains(name);
+            sim.size == 0 || is_small || is_unused || is_replaced(name) || is_fenced_unseen
+        });
         require(serving.is_none() || sim.has_quorum() || is_requested, "a step ended the quorum")
     }
 
