@@ -380,7 +380,9 @@ pub fn resize(world: &World) -> Option<Decision> {
 /// Creates the EtcdMember of the `number`th member, once the previous membership change is complete.
 fn add_member(world: &World, roster: &Roster, number: usize) -> Decision {
     let waiting = doing(Why::Growing, "waiting for the previous membership change");
-    if world.current().any(|member| is_removal_pending(world, member)) {
+    // The removal of the last voter needs the new member.
+    let is_last_voter = |member: &Member| roster.voters().all(|voter| world.peer(member) == Some(voter));
+    if world.current().any(|member| is_removal_pending(world, member) && !is_last_voter(member)) {
         return Decision::Hold(waiting);
     }
     if world.current().any(|member| !member.begun && !member.leaving) {

@@ -84,8 +84,22 @@ pub(super) fn recovery_advice(world: &World) -> Option<String> {
         Some(seed) if world.is_fenced(seed) => {
             Some(format!("remove {} from the annotation {}", seed.name, names::FENCED))
         }
-        _ => (!lost.is_empty()).then(|| taint_advice(&lost)),
+        _ if !lost.is_empty() => Some(taint_advice(&lost)),
+        _ => download_advice(world),
     }
+}
+
+/// The volume of a download can be on a node that never returns, and later restores and promotions wait for it.
+fn download_advice(world: &World) -> Option<String> {
+    let member = world.members.iter().find(|member| member.filling && !member.leaving)?;
+    let is_unscheduled = world.order.is_some() && member.pod_failure()?.kind == PodFailureKind::Schedule;
+
+    is_unscheduled.then(|| {
+        format!(
+            "if no node can run {}, delete this EtcdRestore, which has not changed the cluster",
+            member.name
+        )
+    })
 }
 
 /// Describes a wait for terminating pods, with the remedy for those whose node does not respond.

@@ -88,7 +88,19 @@ pub(super) fn has_failed(world: &World, voter: &Member) -> bool {
 
 /// Records the settings that have proved to work, and then the end of the trial.
 pub(super) fn record_outcome(world: &World) -> Option<Decision> {
-    settings::record(world).or_else(|| end(world))
+    settings::record(world).or_else(|| end(world)).or_else(|| exempt_new_member(world))
+}
+
+/// A new member gets a change without a trial. Unless the status says so, [`unrecorded_member`] would infer one.
+fn exempt_new_member(world: &World) -> Option<Decision> {
+    let is_recorded = world.noted.last_move.as_ref().is_some_and(|last| last.pending || last.trial.is_some());
+    if is_recorded || member(world).is_some() || !is_incomplete(world) {
+        return None;
+    }
+
+    let new = world.current().find(|member| !member.voted && member.pod.is_some())?;
+    let note = Note::Move(Some(Move { member: new.name.clone(), pending: false, trial: Some(false) }));
+    Some(Decision::Do(Step::Note(note), doing(Why::Waiting, "updating the status")))
 }
 
 fn end(world: &World) -> Option<Decision> {

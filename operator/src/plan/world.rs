@@ -363,11 +363,11 @@ impl World {
 
     /// Returns the highest epoch of any member, or 0 if no member qualifies. Members that are still being restored,
     /// are leaving or have lost their data are ignored. A member that was chosen for a promotion (`Start::Recover`)
-    /// qualifies even if its data is lost. Until the status names an epoch, every voter qualifies, because its epoch
-    /// has served: a re-created cluster must not return to the data before it.
+    /// qualifies even if its data is lost. Until the status names an epoch, so does every member whose epoch has
+    /// served: a re-created cluster must not return to the data before it.
     pub fn newest_epoch(&self) -> Epoch {
         let counts = |member: &&Member| {
-            if self.epoch() == 0 && member.voted {
+            if self.epoch() == 0 && self.has_epoch_served(member) {
                 return true;
             }
             if member.filling || member.leaving {
@@ -380,9 +380,12 @@ impl World {
 
     /// Returns whether the cluster may hold acknowledged writes.
     pub fn is_born(&self) -> bool {
+        self.noted.born || self.members.iter().any(|member| self.has_epoch_served(member))
+    }
+
+    fn has_epoch_served(&self, member: &Member) -> bool {
         // Members join only a cluster that serves. During an adoption, that is still the StatefulSet.
-        let shows_it = |member: &Member| member.voted || (member.start == Start::Join && !self.wanted.adopt);
-        self.noted.born || self.members.iter().any(shows_it)
+        member.voted || (member.start == Start::Join && !self.wanted.adopt)
     }
 
     /// Returns the members of the current epoch.

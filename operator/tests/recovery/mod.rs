@@ -5,7 +5,7 @@ use std::panic::{RefUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use operator::plan::safety::drain_obstacle;
-use operator::plan::{Next, PodState, Source, Step, Timers, World, next, report};
+use operator::plan::{Change, Next, PodState, Source, Step, Timers, World, next, report};
 
 use super::settle;
 use super::world::Sim;
@@ -181,6 +181,53 @@ fn a_restart_at_the_end_of_a_scale_down_is_no_loss_of_quorum() {
     sim.lose_pod("demo-1");
     assert_eq!(sim.records.len(), 2);
     assert!(sim.condition("Available").1.ends_with("Next: wait"));
+}
+
+#[test]
+fn a_last_voter_that_is_marked_as_leaving_gets_a_replacement() {
+    for size in [1, 2, 3] {
+        let mut sim = placed("a").sim;
+        let old = sim.id_of("demo-1");
+        sim.delete_claim("demo-1");
+        sim.take(&Step::ChangeMember { name: "demo-1".to_owned(), change: Change::Leave });
+
+        sim.size = size;
+        settle(&mut sim);
+        assert!(sim.world().roster.unwrap().peers.iter().all(|peer| peer.id != old));
+    }
+}
+
+#[test]
+fn a_recreated_cluster_whose_last_volume_was_a_learners_can_be_restored() {
+    let mut sim = placed("a").sim;
+    sim.size = 3;
+    while sim.running() == 1 {
+        sim.turn();
+    }
+
+    sim.delete_claim("demo-1");
+    sim.make_again();
+    sim.take(&Step::RecallMember { name: "demo-2".to_owned() });
+    sim.delete_claim("demo-2");
+
+    sim.order(Source::Archive);
+    settle(&mut sim);
+    assert!(sim.ended[0].is_ok(), "{:?}", sim.ended);
+}
+
+#[test]
+fn a_download_whose_node_is_lost_says_how_to_go_on() {
+    for nodes in ["a", "abc"] {
+        let mut cluster = placed(nodes);
+        cluster.sim.order(Source::Archive);
+        while cluster.sim.volumes.len() == nodes.len() {
+            cluster.turns(1);
+        }
+        cluster.sim.away.push(format!("demo-{}", nodes.len() + 1));
+
+        assert!(cluster.turns(10).says("delete this EtcdRestore"));
+        assert_eq!(cluster.sim.running(), nodes.len());
+    }
 }
 
 #[test]

@@ -173,6 +173,24 @@ fn an_absent_member_keeps_the_spec_from_no_crashed_one() {
 }
 
 #[test]
+fn a_new_member_with_a_change_keeps_it_from_no_crashed_one() {
+    for (from, to) in [(1, 2), (1, 3), (3, 5)] {
+        let mut cluster = Sequence::new(Sim::new(from));
+        cluster.converge();
+
+        cluster.sim.size = to;
+        cluster.sim.edit();
+        while cluster.sim.world().current().filter(|member| member.voted).count() == from {
+            cluster.turns(1);
+        }
+
+        cluster.sim.kill_for_memory("demo-1", 100);
+        cluster.turns(14);
+        assert_eq!(cluster.sim.settings_of("demo-1"), Some(1), "from {from} to {to}");
+    }
+}
+
+#[test]
 fn the_time_without_a_quorum_does_not_count_against_a_crashed_member() {
     let mut cluster = with_absent_member(3);
     cluster.sim.hang_node("demo-2");

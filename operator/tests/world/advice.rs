@@ -94,6 +94,8 @@ impl Sim {
             self.fenced.clear();
         } else if let Some(node) = self.dead_nodes.iter().find(is_named).cloned() {
             self.taint(&node);
+        } else if status.says("delete this EtcdRestore") {
+            self.orders.remove(0);
         } else {
             return false;
         }

@@ -7,6 +7,7 @@ use operator::plan::PodFailureKind;
 use super::admission::has_settings;
 use super::cases::Cases;
 use super::flaws::{Flaw, Stage};
+use super::invariants::TRIAL_TURNS;
 use super::sequence::{Sequence, Status};
 use super::stateful_set::StatefulSet;
 use super::{Random, Sim, template_of};
@@ -185,7 +186,8 @@ impl Edits {
         let is_behind = !sim.has_quorum()
             && self.oracles.iter().all(|oracle| oracle.has_quorum(&sim.flaws))
             && !self.needs_revert(&status)
-            && !self.have_served_with_different_bad_settings();
+            && !self.have_served_with_different_bad_settings()
+            && !self.have_proved_settings_failed(&status);
         self.turns_behind = if is_behind { self.turns_behind + 1 } else { 0 };
         if self.turns_behind > RECOVERY_TURNS {
             self.cluster.fail("a StatefulSet has a quorum, and the cluster does not regain one", &status);
@@ -198,7 +200,8 @@ impl Edits {
     fn needs_revert(&self, status: &Status) -> bool {
         let sim = &self.cluster.sim;
         let has_bad_repair = self.cluster.invariants.repaired.iter().any(|name| sim.stage(name).is_some());
-        let advises_revert = status.stalled().is_some() && status.says("revert the change");
+        let advises_revert = status.stalled().is_some()
+            && (status.says("revert the change") || status.says("correct spec.image"));
 
         has_bad_repair && (advises_revert || self.turns_since_edit <= RECOVERY_TURNS)
     }
@@ -219,6 +222,21 @@ impl Edits {
         2 * bad.len() >= self.voters.len() && bad.iter().any(|settings| *settings != bad[0])
     }
 
+    /// Returns whether a voter is down with settings that have outlasted a trial, and only the user can change that: they
+    /// are still the spec, or the status says that a trial holds the voter. How many pods have such settings when they
+    /// fail depends only on the pace of the changes.
+    fn have_proved_settings_failed(&self, status: &Status) -> bool {
+        let sim = &self.cluster.sim;
+        let fails_late = |name: &str| match sim.stage(name) {
+            Some(Stage::ServesFor(turns)) => turns == 0 || turns > TRIAL_TURNS.into(),
+            _ => false,
+        };
+        let needs_user = |name: &str| sim.settings_of(name) == Some(sim.template) || is_held(name, status);
+
+        let mut down = self.voters.iter().filter(|name| sim.live(name).is_none());
+        down.any(|name| sim.has_own_settings(name) && fails_late(name) && needs_user(name))
+    }
+
     /// The quorum may need the vote of a quarantined member. Only the user can then decide to stop it.
     fn release_quarantined_voters(&mut self) {
         let sim = &mut self.cluster.sim;
@@ -229,8 +247,7 @@ impl Edits {
     /// Without a quorum, the member on trial cannot become ready. Only the user can then release the other failing voters.
     fn release_held_voters(&mut self, status: &Status) {
         let sim = &mut self.cluster.sim;
-        let held =
-            self.voters.iter().filter(|name| status.says(&format!("{name} keeps its earlier settings")));
+        let held = self.voters.iter().filter(|name| is_held(name, status));
 
         if !sim.has_quorum() {
             sim.allowed_stops.extend(held.cloned());
@@ -273,4 +290,8 @@ impl Edits {
             }
         }
     }
+}
+
+fn is_held(name: &str, status: &Status) -> bool {
+    status.says(&format!("{name} keeps its earlier settings"))
 }

@@ -30,7 +30,7 @@ pub(super) struct Invariants {
     tried: Option<String>,
     /// The member of the recorded move, if it was serving then. It gets the spec even if someone else stops it.
     chosen: Option<String>,
-    /// The voters that were already failing when they got their settings, outside a trial or without a quorum.
+    /// The voters that were already failing when they got their settings, while none was trying any.
     pub(super) repaired: BTreeSet<String>,
 }
 
@@ -61,7 +61,7 @@ impl Invariants {
         if sim.serves_clients(name) || (self.tried.is_some() && sim.allowed_stops.contains(name)) {
             self.tried = Some(name.clone());
             self.repaired.remove(name);
-        } else if self.tried.is_none() || !sim.has_quorum() {
+        } else if self.tried.is_none() {
             self.repaired.insert(name.clone());
         }
     }
@@ -99,8 +99,7 @@ impl Invariants {
         let is_small = sim.size < 3 && serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
         // Clients do not use the pod that has bootstrapped the cluster.
         let is_unused = sim.pods.values().all(|pod| pod.run == Run::First && !pod.voter);
-        // Nothing shows this quorum to the operator, and a recovery from a lost one needs the fences.
-        let is_hidden = sim.is_filtered && !sim.pods.keys().any(|name| sim.is_ready(name));
+        let is_hidden = sim.is_quorum_hidden();
 
         match step {
             Step::Note(Note::Epoch(epoch, _)) => {
@@ -119,10 +118,17 @@ impl Invariants {
                     check_second_member(sim, name, self.tried.as_ref())?;
                     check_oom_kills(sim, name)?;
                 }
-                self.restarted.push(name.clone());
+                // A re-created cluster that has not served since has no settings to return to.
+                if serving.is_some() || sim.records.values().any(|record| record.last_settings.is_some()) {
+                    self.restarted.push(name.clone());
+                }
             }
             Step::Note(Note::Move(Some(last))) => {
                 let is_change = sim.settings_of(&last.member) != Some(sim.template);
+                // The pod on trial was lost, and the member could not be given the spec a second time.
+                let is_withdrawn = !last.pending && is_change && sim.has_own_settings(&last.member);
+                self.tried.take_if(|name| is_withdrawn && *name == last.member && last.trial == Some(false));
+
                 self.chosen = (last.pending && is_change && sim.serves_clients(&last.member))
                     .then(|| last.member.clone());
             }
@@ -161,11 +167,9 @@ impl Invariants {
         let is_replaced = |name| {
             sim.records.get(name).is_some_and(|record| record.epoch < sim.noted.epoch || record.raising)
         };
-        let is_requested = stopped.is_some_and(|name| {
-            let is_fenced_unseen = is_hidden && sim.fenced.contains(name);
-            sim.size == 0 || is_small || is_unused || is_replaced(name) || is_fenced_unseen
-        });
-        require(serving.is_none() || sim.has_quorum() || is_requested, "a step ended the quorum")
+        let is_exempt = stopped
+            .is_some_and(|name| sim.size == 0 || is_small || is_unused || is_hidden || is_replaced(name));
+        require(serving.is_none() || sim.has_quorum() || is_exempt, "a step ended the quorum")
     }
 
     pub(super) fn check_status(&mut self, sim: &Sim, status: &Status) -> Checked {
@@ -339,6 +343,17 @@ impl Sim {
         self.is_ready(name) && self.live(name).is_some_and(|data| self.serves(data.cluster, data.id))
     }
 
+    /// Returns whether nothing shows a quorum to the operator. A cluster that has lost it needs fences and restarts.
+    pub(super) fn is_quorum_hidden(&self) -> bool {
+        self.is_filtered && !self.pods.keys().any(|name| self.is_ready(name))
+    }
+
+    /// Returns whether the member's pod has the settings with which it has last served.
+    pub(super) fn has_own_settings(&self, name: &str) -> bool {
+        let pod_and_record = self.pods.get(name).zip(self.records.get(name));
+        pod_and_record.is_some_and(|(pod, record)| pod.settings == record.last_settings)
+    }
+
     /// Returns whether a voter runs, or only waits for the kubelet.
     fn would_run(&self, name: &str) -> bool {
         let is_backing_off =
@@ -379,7 +394,8 @@ impl Sim {
             }
         }
 
-        let voters = self.serving().map(|cluster| self.voters(cluster)).unwrap_or_default();
+        let running = |cluster| self.voters(cluster).into_iter().filter(move |id| self.is_up(cluster, *id));
+        let voters = Vec::from_iter(self.serving().into_iter().flat_map(running));
         if faults.is_empty()
             && self.roster().is_some()
             && self.cut_link.is_some_and(|ends| ends.iter().all(|id| voters.contains(id)))

@@ -1286,6 +1286,7 @@ impl Sim {
         let before = self.serving();
         let was_connected = before.is_some_and(|cluster| self.has_connected_quorum(cluster));
         let was_up = self.live(name).is_some();
+        let was_hidden = self.is_quorum_hidden();
         self.lose_pod(name);
         let Some(cluster) = before.filter(|_| was_up && self.size > 0) else { return };
         let voters = self.clusters[cluster].peers.values().filter(|row| !row.learner).count();
@@ -1297,6 +1298,7 @@ impl Sim {
             voters < 3
                 || self.is_late
                 || begins_anew
+                || was_hidden
                 || self.allowed_stops.iter().any(|pod| pod == name)
                 || has_quorum,
             "stopping {name} took the majority away: seed {}\n{self:#?}",
