@@ -150,6 +150,9 @@ class AcceptedLoss:
 LOSSES_AGAINST_ETCD = [
     # Space recovery compacts history, and watchers that lag behind must list again.
     AcceptedLoss([events.FULL_QUOTA], [Measure.ENDED_WATCHES]),
+    # The last member ends its streams earlier than etcd, so the clients' pauses between attempts have grown longer.
+    AcceptedLoss([events.FULL_RESTART], [Measure.RECOVERY], (Route.HAPROXY,)),
+    AcceptedLoss([events.FULL_RESTART], [Measure.RECOVERY], programs=(Program.NODE,)),
 ]
 
 # The changelog must name each of these. Empty the list after a release.
