@@ -288,8 +288,10 @@ pub fn promote(world: &World) -> Option<Decision> {
 
 /// Returns whether the member list is too long with the learner, because the size was lowered after it was added.
 fn is_learner_surplus(world: &World, roster: &Roster) -> bool {
-    // While all voters are on terminating PVCs, the learner has the only lasting volume, whatever the size.
-    let has_only_lasting_volume = roster.voters().all(|peer| lacks_lasting_data(world, peer));
+    // While all voters are leaving or on terminating PVCs, the learner has the only lasting volume, whatever the size.
+    let is_leaving = |peer| world.member_of(peer).is_some_and(|member| member.leaving);
+    let has_only_lasting_volume =
+        roster.voters().all(|peer| lacks_lasting_data(world, peer) || is_leaving(peer));
     // An adopted StatefulSet may be larger than the size, and is replaced all the same.
     if has_only_lasting_volume || world.wanted.adopt {
         return false;

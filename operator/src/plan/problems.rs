@@ -91,8 +91,10 @@ pub(super) fn recovery_advice(world: &World) -> Option<String> {
 
 /// The volume of a download can be on a node that never returns, and later restores and promotions wait for it.
 fn download_advice(world: &World) -> Option<String> {
-    let member = world.members.iter().find(|member| member.filling && !member.leaving)?;
-    let is_unscheduled = world.order.is_some() && member.pod_failure()?.kind == PodFailureKind::Schedule;
+    let request = &world.order.as_ref()?.id;
+    let member =
+        world.members.iter().find(|member| member.filling && member.restore.as_ref() == Some(request))?;
+    let is_unscheduled = member.pod_failure()?.kind == PodFailureKind::Schedule;
 
     is_unscheduled.then(|| {
         format!(

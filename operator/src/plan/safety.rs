@@ -56,7 +56,10 @@ pub(super) fn promotion_obstacle(world: &World, roster: &Roster, learner: &Peer)
         && learner.serves
         && state.is_linked_with(leader) == Some(false)
     {
-        return Some(format!("it is not connected to {}. Next: check the network between them", leader.name));
+        let leader = &leader.name;
+        return Some(format!(
+            "it is not connected to {leader}. Next: if this lasts, check the network between them"
+        ));
     }
 
     let serving = roster.voters().filter(|peer| peer.serves).count();

@@ -185,10 +185,12 @@ fn a_restart_at_the_end_of_a_scale_down_is_no_loss_of_quorum() {
 
 #[test]
 fn a_last_voter_that_is_marked_as_leaving_gets_a_replacement() {
-    for size in [1, 2, 3] {
+    for (size, is_terminating) in [(1, true), (1, false), (2, true), (3, true), (3, false)] {
         let mut sim = placed("a").sim;
         let old = sim.id_of("demo-1");
-        sim.delete_claim("demo-1");
+        if is_terminating {
+            sim.delete_claim("demo-1");
+        }
         sim.take(&Step::ChangeMember { name: "demo-1".to_owned(), change: Change::Leave });
 
         sim.size = size;

@@ -557,7 +557,7 @@ fn a_learner_is_not_promoted_while_it_is_cut_off_from_the_leader() {
         sim.cut_link = Some([learner, sim.id_of(&sim.leader().unwrap())]);
         wait(&mut sim);
         assert_eq!(sim.world().roster.unwrap().voters().count(), from);
-        assert!(sim.condition("Progressing").1.ends_with("Next: check the network between them"));
+        assert!(sim.condition("Progressing").1.ends_with("check the network between them"));
 
         sim.cut_link = None;
         settle(&mut sim);

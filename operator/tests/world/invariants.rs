@@ -99,7 +99,8 @@ impl Invariants {
         let is_small = sim.size < 3 && serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
         // Clients do not use the pod that has bootstrapped the cluster.
         let is_unused = sim.pods.values().all(|pod| pod.run == Run::First && !pod.voter);
-        let is_hidden = sim.is_quorum_hidden();
+        let is_hidden = sim.is_quorum_hidden()
+            && ["fencing", "restarting"].iter().any(|word| doing.text.starts_with(word));
 
         match step {
             Step::Note(Note::Epoch(epoch, _)) => {
@@ -126,7 +127,10 @@ impl Invariants {
             Step::Note(Note::Move(Some(last))) => {
                 let is_change = sim.settings_of(&last.member) != Some(sim.template);
                 // The pod on trial was lost, and the member could not be given the spec a second time.
-                let is_withdrawn = !last.pending && is_change && sim.has_own_settings(&last.member);
+                let is_withdrawn = !last.pending
+                    && is_change
+                    && sim.has_own_settings(&last.member)
+                    && sim.pods[&last.member].rejected.is_none();
                 self.tried.take_if(|name| is_withdrawn && *name == last.member && last.trial == Some(false));
 
                 self.chosen = (last.pending && is_change && sim.serves_clients(&last.member))
