@@ -46,7 +46,7 @@ impl Changes {
     fn turn(&mut self) {
         let status = self.cluster.turns(1);
 
-        // An OOM kill can come between the last second of a trial and the record of its end.
+        // The OOM kill of a new or repaired member holds the others too.
         let is_held = self.cluster.invariants.is_trying_settings() || status.says("The change is paused");
         let is_due = self.awaits_repair() && !is_held;
         self.turns_unrepaired = if is_due { self.turns_unrepaired + 1 } else { 0 };

@@ -85,6 +85,15 @@ impl Invariants {
         };
 
         self.tried.take_if(|name| has_worked(name) || is_gone(name) || is_reverted(name));
+
+        // An OOM kill can come between the last second of a trial and the record of its end.
+        if let Some(last) = sim.noted.last_move.as_ref().filter(|last| last.trial == Some(true))
+            && sim.pods.get(&last.member).is_some_and(|pod| pod.was_oom_killed)
+            && sim.settings_of(&last.member) == Some(sim.template)
+            && !is_gone(&last.member)
+        {
+            self.tried.get_or_insert_with(|| last.member.clone());
+        }
     }
 
     /// A pod without a UID stands for one that the API server has rejected in every form.
