@@ -128,7 +128,7 @@ fn is_over(world: &World, tried: &Member) -> bool {
     has_proved_spec || (ready_for(tried) >= TRIAL_PERIOD && world.serves(tried))
 }
 
-/// Returns the member because of which the failing `voter` must keep its settings: it is on trial, or was OOM-killed.
+/// Returns the member on trial, if the failing `voter` must keep its settings because of it.
 pub(super) fn blocking_repair<'a>(world: &'a World, voter: &Member) -> Option<&'a Member> {
     // Such a member has no working settings that the spec could take away.
     let loses_nothing =
@@ -137,9 +137,7 @@ pub(super) fn blocking_repair<'a>(world: &'a World, voter: &Member) -> Option<&'
         return None;
     }
 
-    // A new or repaired member has had no trial. Its OOM kill must not delay the return of a lost quorum.
-    let killed = || voters(world).find(|other| world.roster.is_some() && has_failed(world, other));
-    member(world).or_else(killed).filter(|tried| tried.name != voter.name)
+    member(world).filter(|tried| tried.name != voter.name)
 }
 
 /// Returns why the serving `voter` must not be restarted with the spec.

@@ -191,26 +191,6 @@ fn a_new_member_with_a_change_keeps_it_from_no_crashed_one() {
 }
 
 #[test]
-fn an_oom_kill_of_a_new_member_keeps_the_change_from_a_crashed_one() {
-    for (from, to) in [(2, 3), (3, 4), (4, 5)] {
-        let mut cluster = Sequence::new(Sim::new(from));
-        cluster.converge();
-
-        cluster.sim.size = to;
-        cluster.sim.edit();
-        while cluster.sim.world().current().filter(|member| member.voted).count() == from {
-            cluster.turns(1);
-        }
-        cluster.sim.kill_for_memory(&format!("demo-{to}"), 1);
-        cluster.turns(4);
-
-        cluster.sim.crash_for("demo-1", 16);
-        assert!(cluster.turns(12).says("demo-1 keeps its earlier settings"), "from {from} to {to}");
-        assert_eq!(cluster.sim.settings_of("demo-1"), Some(0));
-    }
-}
-
-#[test]
 fn the_time_without_a_quorum_does_not_count_against_a_crashed_member() {
     let mut cluster = with_absent_member(3);
     cluster.sim.hang_node("demo-2");

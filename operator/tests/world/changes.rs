@@ -46,9 +46,7 @@ impl Changes {
     fn turn(&mut self) {
         let status = self.cluster.turns(1);
 
-        // The OOM kill of a new or repaired member holds the others too.
-        let is_held = self.cluster.invariants.is_trying_settings() || status.says("The change is paused");
-        let is_due = self.awaits_repair() && !is_held;
+        let is_due = self.awaits_repair() && !self.cluster.invariants.is_trying_settings();
         self.turns_unrepaired = if is_due { self.turns_unrepaired + 1 } else { 0 };
         if self.turns_unrepaired > REPAIR_TURNS {
             self.cluster.fail("an older failure keeps the spec from a failing voter", &status);
