@@ -695,11 +695,23 @@ fn roster(
     let downgrade = statuses().filter_map(|status| status.downgrade_info.as_ref()).find(|info| info.enabled);
     Roster {
         peers: peers.collect(),
-        leader: statuses().map(|status| status.leader).find(|leader| *leader != 0).unwrap_or(0),
+        leader: newest_leader(list, responses).unwrap_or(0),
         minor: None,
         storage_minor: statuses().filter_map(|status| minor(&status.storage_version)).max(),
         downgrade: downgrade.and_then(|info| minor(&info.target_version)),
     }
+}
+
+/// Returns the leader of the highest term. A learner that is cut off keeps naming an earlier one, and so may a stalled
+/// member. The terms of a member of another cluster mean nothing here.
+fn newest_leader(list: &pb::MemberListResponse, responses: &Responses) -> Option<u64> {
+    let cluster = |header: Option<&pb::ResponseHeader>| header.map(|header| header.cluster_id);
+    let names_leader = |status: &&pb::StatusResponse| {
+        status.leader != 0 && cluster(status.header.as_ref()) == cluster(list.header.as_ref())
+    };
+
+    let newest = responses.answers.values().filter(names_leader).max_by_key(|status| status.raft_term)?;
+    Some(newest.leader)
 }
 
 /// Combines an entry of etcd's member list with that member's status and pod.
@@ -740,6 +752,35 @@ pub fn has_backups(cluster: &EtcdCluster) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_leader_is_that_of_the_highest_term_in_the_cluster() {
+        let cluster = EtcdCluster::new("demo", serde_json::from_str("{}").unwrap());
+        let header = |cluster_id| Some(pb::ResponseHeader { cluster_id, ..Default::default() });
+        let list = pb::MemberListResponse { header: header(1), ..Default::default() };
+
+        let status = |cluster_id, raft_term, leader| pb::StatusResponse {
+            header: header(cluster_id),
+            raft_term,
+            leader,
+            ..Default::default()
+        };
+        let current = status(1, 5, 3);
+        let cut_off_learner = pb::StatusResponse { is_learner: true, ..status(1, 4, 2) };
+        let stalled_voter = status(1, 4, 2);
+        let candidate = status(1, 6, 0);
+        let stranger = status(9, 7, 8);
+
+        for other in [cut_off_learner, stalled_voter, candidate, stranger] {
+            for name in ["demo-1", "demo-4"] {
+                let answers =
+                    [("demo-3".to_owned(), current.clone()), (name.to_owned(), other.clone())].into();
+                let responses = Responses { answers, ..Responses::default() };
+
+                assert_eq!(roster(&cluster, &list, &responses, &[]).leader, 3, "{name}: {other:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_corrupt_alarm_is_to_be_disarmed_only_after_fencing() {
