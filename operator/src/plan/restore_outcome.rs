@@ -105,8 +105,9 @@ fn refusal(world: &World, request: &RestoreRequest, constraints: &Constraints) -
 
 fn archive_refusal(world: &World, request: &RestoreRequest) -> Option<String> {
     let cluster = &world.cluster;
-    let has_begun = world.members.iter().any(|member| belongs_to(member, request));
-    if request.is_newest && world.roster.is_some() && !has_begun {
+
+    // This also ends a download: a quorum that has returned acknowledges writes which the download lacks.
+    if request.is_newest && world.roster.is_some() {
         return Some(format!(
             "{cluster} is serving, and the restore has no recovery target, which a serving cluster requires. Next: \
              create an EtcdRestore with toTime, toRevision or toMark"

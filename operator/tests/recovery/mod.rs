@@ -233,6 +233,37 @@ fn a_download_whose_node_is_lost_says_how_to_go_on() {
 }
 
 #[test]
+fn a_restore_without_a_target_fails_if_the_quorum_returns_before_the_switch() {
+    for (nodes, absent) in [("ab", &["b"][..]), ("abc", &["b", "c"]), ("abcde", &["a", "c", "e"])] {
+        let is_chosen =
+            |sim: &Sim| sim.world().members.iter().any(|member| member.epoch > 1 && !member.filling);
+        let mut refusals = 0;
+
+        // The quorum returns after each of the restore's steps.
+        for steps in 0..100 {
+            let mut sim = placed(nodes).sim;
+            absent.iter().for_each(|node| sim.power_off(node));
+            sim.lacks_restore_target = true;
+            sim.order(Source::Archive);
+            (0..steps).for_each(|_| sim.turn());
+            if is_chosen(&sim) {
+                break;
+            }
+
+            absent.iter().for_each(|node| sim.power_on(node));
+            sim.tick();
+            assert!(sim.has_quorum());
+
+            settle(&mut sim);
+            assert!(sim.ended[0].as_ref().is_err_and(|text| text.contains("no recovery target")), "{steps}");
+            assert_eq!((sim.world().epoch(), sim.volumes.len()), (1, nodes.len()));
+            refusals += 1;
+        }
+        assert!((4..100).contains(&refusals), "{refusals}");
+    }
+}
+
+#[test]
 fn a_restore_names_the_last_leader() {
     for (nodes, leader) in [("abc", "demo-1"), ("abc", "demo-2"), ("abcde", "demo-4")] {
         let mut cluster = placed(nodes);

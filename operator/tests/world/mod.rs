@@ -184,6 +184,8 @@ pub struct Sim {
     orders: Vec<(String, Source)>,
     pub ended: Vec<Result<String, String>>,
     are_orders_old: bool,
+    /// Whether restores from the archive ask for its newest state.
+    pub lacks_restore_target: bool,
     /// How long there has been no quorum.
     silence: usize,
     /// Pods with these settings run but never become ready.
@@ -297,6 +299,7 @@ impl Sim {
             orders: Vec::new(),
             ended: Vec::new(),
             are_orders_old: false,
+            lacks_restore_target: false,
             silence: 0,
             slow_template: None,
             away: Vec::new(),
@@ -996,7 +999,7 @@ impl Sim {
             adopted_pods: self.adopted.filter(|_| self.is_adopting),
             order: self.orders.first().map(|(id, source)| RestoreRequest {
                 id: id.clone(),
-                is_newest: false,
+                is_newest: self.lacks_restore_target,
                 is_old: self.are_orders_old,
                 is_followed: self.orders.len() > 1,
                 source: match source {

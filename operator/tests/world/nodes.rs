@@ -90,7 +90,7 @@ impl Sim {
         }
     }
 
-    pub(super) fn power_on(&mut self, node: &str) {
+    pub fn power_on(&mut self, node: &str) {
         self.dead_nodes.retain(|dead| dead != node);
         for name in self.pods_on(node) {
             let pod = self.pods.get_mut(&name).expect("it exists");
