@@ -320,7 +320,7 @@ impl PodFailureKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
     pub id: u64,
-    /// The leader's ID, or 0 if the member knows no leader.
+    /// The leader's ID, or 0 if the member knows no leader or is a learner.
     pub leader: u64,
     pub revision: i64,
     pub raft_index: u64,
@@ -483,7 +483,7 @@ impl World {
         names.find(|name| !taken.contains(&name)).expect("there are more numbers than members")
     }
 
-    /// Returns whether the cluster has no quorum: the operator could not read the member list, no member knows a
+    /// Returns whether the cluster has no quorum: the operator could not read the member list, no voter knows a
     /// leader, and no pod is ready. A ready pod proves a quorum, because its readiness probe performs a linearizable
     /// read.
     pub fn is_without_quorum(&self) -> bool {
@@ -555,7 +555,7 @@ impl Member {
         self.pod.as_ref().is_some_and(|pod| matches!(pod.state, PodState::Leaving { .. }))
     }
 
-    /// Returns whether the member answers and knows a leader. It then takes part in Raft, even if it is not ready.
+    /// Returns whether this voter answers and knows a leader. It then takes part in Raft, even if it is not ready.
     pub(super) fn knows_leader(&self) -> bool {
         self.answer.as_ref().is_some_and(|answer| answer.leader != 0)
     }

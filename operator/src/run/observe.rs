@@ -677,7 +677,8 @@ fn answer(status: &pb::StatusResponse) -> Answer {
     let header = status.header.as_ref();
     Answer {
         id: header.map_or(0, |header| header.member_id),
-        leader: status.leader,
+        // A learner never campaigns, so it keeps naming its last leader after the quorum is lost.
+        leader: if status.is_learner { 0 } else { status.leader },
         revision: header.map_or(0, |header| header.revision),
         raft_index: status.raft_index,
         version: status.version.clone(),
@@ -779,6 +780,14 @@ mod tests {
 
                 assert_eq!(roster(&cluster, &list, &responses, &[]).leader, 3, "{name}: {other:?}");
             }
+        }
+    }
+
+    #[test]
+    fn the_leader_that_a_learner_names_is_no_evidence_of_a_quorum() {
+        for (is_learner, leader) in [(false, 2), (true, 0)] {
+            let status = pb::StatusResponse { leader: 2, is_learner, ..Default::default() };
+            assert_eq!(answer(&status).leader, leader);
         }
     }
 
