@@ -107,10 +107,12 @@ fn archive_refusal(world: &World, request: &RestoreRequest) -> Option<String> {
     let cluster = &world.cluster;
 
     // This also ends a download: a quorum that has returned acknowledges writes which the download lacks.
-    if request.is_newest && world.roster.is_some() {
+    if request.is_newest && !world.is_without_quorum() {
+        let serves = if world.roster.is_some() { "is serving" } else { "may be serving" };
         return Some(format!(
-            "{cluster} is serving, and the restore has no recovery target, which a serving cluster requires. Next: \
-             create an EtcdRestore with toTime, toRevision or toMark"
+            "{cluster} {serves}, and the restore has no recovery target, which a serving cluster requires. Next: \
+             create an EtcdRestore with toTime, toRevision or toMark. If the quorum is lost, create another one \
+             without a target once no pod is ready"
         ));
     }
 

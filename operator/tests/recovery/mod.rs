@@ -264,6 +264,20 @@ fn a_restore_without_a_target_fails_if_the_quorum_returns_before_the_switch() {
 }
 
 #[test]
+fn a_restore_without_a_target_fails_if_the_operator_cannot_reach_the_quorum() {
+    for nodes in ["a", "abc", "abcde"] {
+        let mut sim = placed(nodes).sim;
+        sim.is_filtered = true;
+        sim.lacks_restore_target = true;
+        sim.order(Source::Archive);
+        sim.turn();
+
+        assert!(sim.ended[0].as_ref().is_err_and(|text| text.contains("may be serving")), "{:?}", sim.ended);
+        assert_eq!((sim.running(), sim.volumes.len()), (nodes.len(), nodes.len()));
+    }
+}
+
+#[test]
 fn a_restore_names_the_last_leader() {
     for (nodes, leader) in [("abc", "demo-1"), ("abc", "demo-2"), ("abcde", "demo-4")] {
         let mut cluster = placed(nodes);
