@@ -32,7 +32,8 @@ pub(super) fn undo_hint(world: &World) -> String {
 /// new cluster until their pods are gone. A pod on an unreachable node may keep running. Such pods do not delay the
 /// start if they are too few to form a quorum.
 ///
-/// The leader runs until the others are too few to commit a write without it. Its volume then has every acknowledged write.
+/// The leader runs until the others are too few to commit a write without it. Its volume then has every acknowledged
+/// write, unless another leader was elected after [`record_leader`].
 pub fn stop(world: &World) -> Option<Decision> {
     let (leaders, followers): (Vec<_>, Vec<_>) = world.left().partition(|member| member.is_last_leader);
 
