@@ -106,8 +106,10 @@ fn refusal(world: &World, request: &RestoreRequest, constraints: &Constraints) -
 fn archive_refusal(world: &World, request: &RestoreRequest) -> Option<String> {
     let cluster = &world.cluster;
 
-    // This also ends a download: a quorum that has returned acknowledges writes which the download lacks.
-    if request.is_newest && !world.is_without_quorum() {
+    // This also ends a download: a quorum that has returned acknowledges writes which the download lacks. The leader
+    // that a voter names does not count, because a voter whose disk hangs names one for ever.
+    let may_serve = world.roster.is_some() || world.current().any(Member::is_ready);
+    if request.is_newest && may_serve {
         let serves = if world.roster.is_some() { "is serving" } else { "may be serving" };
         return Some(format!(
             "{cluster} {serves}, and the restore has no recovery target, which a serving cluster requires. Next: \

@@ -278,6 +278,22 @@ fn a_restore_without_a_target_fails_if_the_operator_cannot_reach_the_quorum() {
 }
 
 #[test]
+fn a_stalled_voter_that_names_a_leader_does_not_hold_a_restore_without_a_target() {
+    for (nodes, absent) in [("ab", &["b"][..]), ("abc", &["b", "c"]), ("abcde", &["b", "c", "e"])] {
+        let mut sim = placed(nodes).sim;
+        absent.iter().for_each(|node| sim.power_off(node));
+        sim.lacks_restore_target = true;
+        sim.order(Source::Archive);
+
+        let mut world = sim.world();
+        let answer = world.members.iter_mut().find_map(|member| member.answer.as_mut()).unwrap();
+        answer.leader = answer.id;
+
+        assert!(matches!(next(&world), Next::Do(Step::CreateMember { .. }, _)), "{:?}", next(&world));
+    }
+}
+
+#[test]
 fn a_restore_names_the_last_leader() {
     for (nodes, leader) in [("abc", "demo-1"), ("abc", "demo-2"), ("abcde", "demo-4")] {
         let mut cluster = placed(nodes);
