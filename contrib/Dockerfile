@@ -7,7 +7,7 @@
 # tools/image builds the same image without Docker. The binaries, paths, ports and user (root) are the same as in
 # etcd's image, so this one is a drop-in replacement. Pass `--user 65532:65532` to run without root. The data
 # directory defaults to /var/lib/etcd.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \

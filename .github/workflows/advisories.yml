@@ -13,7 +13,7 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v7

@@ -14,7 +14,7 @@ jobs:
     runs-on: self-hosted
     # The scripts take packages from Debian, and create namespaces and containers.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Without --init, no process reaps orphans, so a killed member would still seem to exist.
       options: --privileged --init
       # podman cannot keep its overlay file systems on the container's own.

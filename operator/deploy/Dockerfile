@@ -4,7 +4,7 @@
 #   docker run --rm retcd/operator crds
 #
 # To build it without Docker, use tools/image --operator.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \

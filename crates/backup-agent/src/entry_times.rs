@@ -232,7 +232,7 @@ impl File {
         let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
 
         let mut samples = VecDeque::<Sample>::new();
-        for record in bytes.chunks_exact(RECORD_BYTES) {
+        for record in bytes.as_chunks::<RECORD_BYTES>().0 {
             let index = number(&record[..8]);
             let time = Moment(number(&record[8..]));
             match samples.back_mut() {

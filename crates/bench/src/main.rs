@@ -13,6 +13,9 @@ use bench::logins::{self, LoginPlan};
 use bench::{echo, process, wire};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+// This crate only enables Cargo features.
+use features as _;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -263,10 +266,8 @@ struct LoginArgs {
 /// Stops the allocator from returning freed memory to the OS. The load generator would need that memory again
 /// immediately, and the time spent on the page faults would be measured as server latency.
 fn keep_freed_memory() {
-    /// `mi_option_purge_delay` in mimalloc's header.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    // SAFETY: options may be set at any time, and mimalloc ignores an unknown option number.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, -1) }
+    // SAFETY: options may be set at any time.
+    unsafe { libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_purge_delay, -1) }
 }
 
 fn main() -> anyhow::Result<()> {

@@ -131,8 +131,7 @@ pub fn flipped_bit(difference: u32, len: usize) -> Option<usize> {
 /// Returns whether a corrected page shows no sign of other damage.
 fn is_plausible(page: &Page<'_>, first_key: Option<&[u8]>) -> bool {
     let has_no_zero_run = |index| {
-        let is_zero = |chunk: &[u8]| chunk.iter().all(|byte| *byte == 0);
-        page.leaf(index).is_ok_and(|element| !element.value.chunks_exact(ZERO_RUN_BYTES).any(is_zero))
+        page.leaf(index).is_ok_and(|element| !element.value.as_chunks().0.contains(&[0; ZERO_RUN_BYTES]))
     };
     first_key.is_none_or(|expected| page.count() > 0 && page.key(0).is_ok_and(|key| key == expected))
         && (!page.is_leaf() || (0..page.count()).all(has_no_zero_run))

@@ -106,7 +106,8 @@ impl RecoveryPoints {
 
     /// Adds the list of recovery points to a meta page.
     pub(crate) fn write(&self, page: &mut [u8]) {
-        for (point, slot) in self.points.iter().zip(page.chunks_exact_mut(POINT_BYTES).skip(1)) {
+        let (slots, _) = page.as_chunks_mut::<POINT_BYTES>();
+        for (point, slot) in self.points.iter().zip(slots.iter_mut().skip(1)) {
             slot[..SEALED_META_BYTES].copy_from_slice(&point.image);
         }
     }
@@ -162,7 +163,8 @@ fn listed_states(file: &dyn File) -> std::io::Result<Vec<(Meta, Seal)>> {
         let Some((meta, seal)) = parse(&page).filter(is_here) else { continue };
         states.push((meta, seal));
         if seal.root.is_some() {
-            states.extend(page.chunks_exact(POINT_BYTES).skip(1).take(MAX_POINTS).filter_map(parse));
+            let (slots, _) = page.as_chunks::<POINT_BYTES>();
+            states.extend(slots.iter().skip(1).take(MAX_POINTS).filter_map(|slot| parse(slot)));
         }
         if offset > 0 {
             break;

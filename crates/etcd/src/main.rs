@@ -34,6 +34,9 @@ use server::{log, systemd};
 
 use signals::Signals;
 
+// This crate only enables Cargo features.
+use features as _;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

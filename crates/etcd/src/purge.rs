@@ -9,10 +9,9 @@
 
 use std::time::{Duration, Instant};
 
+use libmimalloc_sys::mi_option_purge_delay;
 use server::memory::Shares;
 
-/// `mi_option_purge_delay` in mimalloc's header, in milliseconds.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// A purge delay of twenty days. It is so long that mimalloc in practice never returns memory to the kernel on its own,
 /// which leaves that work to the background thread.
 const NEVER_MILLIS: std::ffi::c_long = 20 * 24 * 3600 * 1000;
@@ -32,11 +31,13 @@ pub fn start(limit: Option<Shares>) {
         return;
     }
     if std::thread::Builder::new().name("memory".to_owned()).spawn(move || run(limit)).is_ok() {
-        // SAFETY: options may be set at any time, and an unknown option number is ignored.
-        unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MILLIS) }
+        // SAFETY: options may be set at any time.
+        unsafe { libmimalloc_sys::mi_option_set_default(mi_option_purge_delay, NEVER_MILLIS) }
         server::eager_purge::set_switch(|is_eager| {
             // SAFETY: as above.
-            unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, if is_eager { 0 } else { NEVER_MILLIS }) }
+            unsafe {
+                libmimalloc_sys::mi_option_set(mi_option_purge_delay, if is_eager { 0 } else { NEVER_MILLIS })
+            }
         });
     }
 }

@@ -2,6 +2,9 @@
 
 #![forbid(unsafe_code)]
 
+// This crate only enables Cargo features.
+use features as _;
+
 fn main() {
     etcdctl::main()
 }

@@ -206,10 +206,6 @@ async fn receive_snapshot(inner: &Arc<Inner>, request: Request<Incoming>, remote
 
 /// Validates the method and identity headers of a POST request. If the sender is not in the local member list,
 /// registers its URLs so that it can receive replies.
-#[expect(
-    clippy::result_large_err,
-    reason = "the error is the HTTP response, which is built once per request"
-)]
 fn check_post(inner: &Inner, request: &Request<Incoming>) -> Result<(), Response<Reply>> {
     if request.method() != Method::POST {
         return Err(wrong_method(&Method::POST));

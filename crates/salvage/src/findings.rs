@@ -150,7 +150,7 @@ fn uncommitted_entries(evidence: &Evidence, report: &mut Report) -> Result<(), c
         );
         Finding::doubt(Code::UncommittedEntries, text)
     };
-    report.add(Finding { entries: entries([*first..=*last]), ..finding });
+    report.add(Finding { entries: entries(std::iter::once(*first..=*last)), ..finding });
     Ok(())
 }
 

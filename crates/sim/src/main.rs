@@ -105,7 +105,8 @@ fn main() -> anyhow::Result<ExitCode> {
             outcome.virtual_micros as f64 / 1e6,
             outcome.stats
         );
-        return Ok(report(&outcome, options, &arguments));
+        report(&outcome, options, &arguments);
+        return Ok(if outcome.finding.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS });
     }
     let (from, to) = range(&arguments)?;
     let minutes = arguments.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
@@ -277,8 +278,8 @@ impl Totals {
     }
 }
 
-fn report(outcome: &Outcome, options: Options, arguments: &Arguments) -> ExitCode {
-    let Some(finding) = &outcome.finding else { return ExitCode::SUCCESS };
+fn report(outcome: &Outcome, options: Options, arguments: &Arguments) {
+    let Some(finding) = &outcome.finding else { return };
     println!("seed {}: {finding}", outcome.seed);
     println!("  replay: tools/simulate{} --trace", flags(outcome.seed, options));
     if !options.trace && !arguments.no_minimise {
@@ -287,7 +288,6 @@ fn report(outcome: &Outcome, options: Options, arguments: &Arguments) -> ExitCod
             println!("  minimised: tools/simulate{} --trace", flags(outcome.seed, smaller));
         }
     }
-    ExitCode::FAILURE
 }
 
 /// Returns the command-line flags that reproduce a run.

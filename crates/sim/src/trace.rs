@@ -18,13 +18,11 @@ pub(crate) fn mix(hash: u64, number: u64) -> u64 {
 /// Returns a hash of the bytes.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     let mut hash = mix(0xcbf2_9ce4_8422_2325, bytes.len() as u64);
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        let mut word = [0; 8];
-        word.copy_from_slice(chunk);
-        hash = mix(hash, u64::from_le_bytes(word));
+    let (words, remainder) = bytes.as_chunks();
+    for word in words {
+        hash = mix(hash, u64::from_le_bytes(*word));
     }
-    for byte in chunks.remainder() {
+    for byte in remainder {
         hash = mix(hash, u64::from(*byte));
     }
     hash

@@ -142,7 +142,7 @@ impl Hold {
             Some((held - self.bytes).saturating_add(bytes)).filter(|changed| *changed <= most.max(held))
         };
         bounds.held[self.kind as usize]
-            .fetch_update(Relaxed, Relaxed, change)
+            .try_update(Relaxed, Relaxed, change)
             .map_err(|_| bounds.refuse(self.kind))?;
 
         self.bytes = bytes;

@@ -114,7 +114,7 @@ pub struct Reservation {
 
 struct Held {
     quotas: Arc<PrefixQuotas>,
-    scopes: SmallVec<[(u64, Usage); 1]>,
+    scopes: SmallVec<(u64, Usage), 1>,
 }
 
 impl Drop for Held {
@@ -145,7 +145,7 @@ struct Charge<'r> {
 }
 
 /// The charges of a request. Most requests have one or two, which need no allocation.
-type Charges<'r> = SmallVec<[Charge<'r>; 2]>;
+type Charges<'r> = SmallVec<Charge<'r>, 2>;
 
 impl PrefixQuotas {
     /// Decides whether `request` may be proposed.

@@ -532,8 +532,8 @@ pub(crate) fn write_leaf_element(
 ) {
     let at = PAGE_HEADER_BYTES + ELEMENT_BYTES * index;
     let words = [flags, (position - at) as u32, key_bytes as u32, value_bytes as u32];
-    for (word, target) in words.iter().zip(page[at..at + ELEMENT_BYTES].chunks_exact_mut(4)) {
-        target.copy_from_slice(&word.to_le_bytes());
+    for (word, target) in words.iter().zip(page[at..at + ELEMENT_BYTES].as_chunks_mut().0) {
+        *target = word.to_le_bytes();
     }
 }
 
@@ -576,7 +576,7 @@ pub fn parse_freelist(bytes: &[u8], id: PageId) -> Result<Vec<PageId>, PageError
     if count > (words.len() / 8) as u64 {
         return Err(PageFault::Truncated { count }.on(id));
     }
-    Ok(words.chunks_exact(8).take(count as usize).map(|word| u64_at(word, 0)).collect())
+    Ok(words.as_chunks::<8>().0.iter().take(count as usize).map(|word| u64_at(word, 0)).collect())
 }
 
 /// Returns the number of pages to allocate for a freelist of `count` ids.

@@ -357,7 +357,7 @@ impl Progress {
     fn start(total: usize, counter: Option<Arc<AtomicUsize>>) -> Self {
         let task = tokio::spawn(async move {
             let mut second = tokio::time::interval(Duration::from_secs(1));
-            for elapsed in 0.. {
+            for elapsed in 0..=usize::MAX {
                 second.tick().await;
                 let done = counter.as_ref().map_or(elapsed, |counter| counter.load(Ordering::Relaxed));
                 if std::io::stderr().is_terminal() {

@@ -466,7 +466,7 @@ impl Core {
             return Ok(());
         }
         self.settings_seen = true;
-        for setting in payload.chunks_exact(6) {
+        for setting in payload.as_chunks::<6>().0 {
             let id = u16::from_be_bytes([setting[0], setting[1]]);
             self.apply_setting(id, read_u32(&setting[2..])).map_err(Fault::Connection)?;
         }

@@ -174,8 +174,9 @@ impl Symbols {
             read_at(&file, u64_at(section, 24)?, usize::try_from(u64_at(section, 32)?).ok()?)
         };
         let (symbols, names) = (content(table)?, content(names)?);
+        let (symbols, _) = symbols.as_chunks::<24>();
         let mut functions: Vec<(u64, u64, usize)> = symbols
-            .chunks_exact(24)
+            .iter()
             .filter(|symbol| symbol[4] & 0xf == 2)
             .filter_map(|symbol| Some((u64_at(symbol, 8)?, u64_at(symbol, 16)?, u32_at(symbol, 0)? as usize)))
             .filter(|(address, ..)| *address != 0)

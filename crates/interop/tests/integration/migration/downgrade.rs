@@ -80,9 +80,9 @@ fn a_cluster_goes_down_a_version_and_up_again() -> anyhow::Result<()> {
     cluster.members[0].run()?;
     ensure!(enable(&cluster.members[0], "3.6")? == Ok("3.7".to_owned()));
     all_at(&cluster, "3.6.0", "3.6.0")?;
-    for number in 0..3 {
-        restart_as(&mut cluster.members[number], "3.6")?;
-        ctl(&cluster.members[number]).run(&["put", "during", "the downgrade"])?.success()?;
+    for member in &mut cluster.members {
+        restart_as(member, "3.6")?;
+        ctl(member).run(&["put", "during", "the downgrade"])?.success()?;
     }
     eventually("the job is over", || {
         Ok(status(&cluster.members[0])?.downgrade_info.is_some_and(|job| !job.enabled))
@@ -93,16 +93,16 @@ fn a_cluster_goes_down_a_version_and_up_again() -> anyhow::Result<()> {
     // Downgrade once more, to a release whose database has no storage version. Then upgrade to the newest release.
     ensure!(enable(&cluster.members[2], "3.5")? == Ok("3.6".to_owned()));
     all_at(&cluster, "3.5.0", "3.5.0")?;
-    for number in 0..3 {
-        restart_as(&mut cluster.members[number], "3.5")?;
+    for member in &mut cluster.members {
+        restart_as(member, "3.5")?;
     }
     eventually("the second job is over", || {
         let logs: Vec<String> = cluster.members.iter().map(log_of).collect::<Result<_, _>>()?;
         Ok(logs.concat().matches("the cluster has been downgraded").count() == 2)
     })?;
     cluster.settle()?;
-    for number in 0..3 {
-        restart_as(&mut cluster.members[number], "3.7")?;
+    for member in &mut cluster.members {
+        restart_as(member, "3.7")?;
     }
     all_at(&cluster, "3.7.0", "3.7.0")
 }
