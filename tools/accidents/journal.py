@@ -22,7 +22,7 @@ class Span:
     def __str__(self) -> str:
         return f"{self.first}-{self.last}"
 
-    def overlaps(self, other: "Span") -> bool:
+    def overlaps(self, other: Span) -> bool:
         return self.first <= other.last and other.first <= self.last
 
 

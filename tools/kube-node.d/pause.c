@@ -3,19 +3,16 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static void leave(int signal) {
-  (void)signal;
+static void leave(int) {
   _exit(0);
 }
 
-static void collect(int signal) {
-  (void)signal;
+static void collect(int) {
   while (waitpid(-1, NULL, WNOHANG) > 0) {
   }
 }
 
-int main(int count, char **arguments) {
-  (void)arguments;
+int main(int count, char **) {
   // `kubeadm upgrade` checks the cluster with a Job that runs `/pause -v`.
   if (count > 1) return 0;
 

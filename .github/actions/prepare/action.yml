@@ -1,5 +1,5 @@
 name: Prepare the job's container
-description: Lets the project's scripts use git, micromamba and nested containers.
+description: Lets the project's scripts use git, micromamba, Python, Node.js and nested containers.
 
 runs:
   using: composite
@@ -9,3 +9,8 @@ runs:
     - run: .github/actions/prepare/delegate-cgroups
       shell: bash
     - uses: mamba-org/setup-micromamba@v3
+    # Debian 12 has older releases.
+    - run: |
+        tools/fetch-conda .cache/languages python=3.15 pip nodejs=26 -- python3 node npm
+        echo "$PWD/.cache/languages" >> "$GITHUB_PATH"
+      shell: bash

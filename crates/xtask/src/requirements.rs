@@ -31,7 +31,7 @@ const NEXTEST: Requirement = Requirement {
 pub const UPSTREAM: Requirement = Requirement {
     suite: "end-to-end tests and comparisons with etcd 3.5, 3.6 and 3.7 (crates/interop)",
     provider: "command -v curl && command -v openssl && tools/fetch-etcd 3.7 3.6 3.5",
-    remedy: "install curl, openssl, and either Go 1.21+ or micromamba; then run tools/fetch-etcd 3.5 3.6 3.7",
+    remedy: "install curl, openssl, and either Go 1.27 or micromamba; then run tools/fetch-etcd 3.5 3.6 3.7",
     tests: &[],
 };
 
@@ -90,7 +90,7 @@ pub const ALL: &[Requirement] = &[
     Requirement {
         suite: "certificate validation compared with Go",
         provider: "tools/go version",
-        remedy: "install Go 1.21+ or micromamba",
+        remedy: "install Go 1.27 or micromamba",
         tests: &["no_chain_is_accepted_that_go_rejects"],
     },
     Requirement {

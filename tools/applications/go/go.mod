@@ -1,6 +1,6 @@
 module retcd.test/applications
 
-go 1.26.0
+go 1.27.0
 
 // Keep the versions equal to those in tools/upstream/3.7, so that Go compiles each package only once.
 require (

@@ -1,6 +1,6 @@
 module retcd.test/conformance/robustness
 
-go 1.26.0
+go 1.27.0
 
 // Keep the other versions equal to those in tools/upstream/3.7, so that Go compiles each package only once.
 
@@ -87,6 +87,6 @@ require (
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5
 	go.etcd.io/etcd/client/v3 v3.7.5
 	go.etcd.io/etcd/server/v3 v3.7.5
-	go.etcd.io/etcd/tests/v3 v3.7.4
+	go.etcd.io/etcd/tests/v3 v3.7.5
 	go.uber.org/zap v1.27.1
 )

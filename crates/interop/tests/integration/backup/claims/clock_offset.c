@@ -10,7 +10,7 @@
 
 static const volatile int64_t *offset;
 
-__attribute__((constructor)) static void map_offset(void) {
+[[gnu::constructor]] static void map_offset() {
     int file = open(getenv("CLOCK_OFFSET_FILE"), O_RDONLY);
     offset = mmap(NULL, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
     if (offset == MAP_FAILED) abort();
