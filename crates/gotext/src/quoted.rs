@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// Quotes bytes like Go's `%q`. Printable characters are kept, and everything else is escaped.
 pub fn quote(bytes: impl AsRef<[u8]>) -> String {
     let mut out = String::from("\"");
@@ -49,10 +51,10 @@ pub fn is_printable(character: char) -> bool {
     if character.is_ascii() {
         return (' '..='~').contains(&character);
     }
-    // Rust's `escape_debug` escapes the same characters that Go considers unprintable, except that it also escapes a
-    // combining mark at the start of a string. To avoid that exception, test the character after a leading `a`.
-    let text = String::from_iter(['a', character]);
-    text.escape_debug().count() == 2
+    !matches!(
+        character.general_category_group(),
+        GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+    )
 }
 
 /// Formats a list of strings like Go's `%q`, for example `["a" "b"]`.
@@ -142,6 +144,7 @@ mod tests {
         assert_eq!(quote("\u{a0}\u{ad}\u{feff}\u{10ffff}"), r#""\u00a0\u00ad\ufeff\U0010ffff""#);
         assert_eq!(quote("e\u{301}"), "\"e\u{301}\"");
         assert_eq!(quote("\u{301}"), "\"\u{301}\"");
+        assert_eq!(quote("\u{2764}\u{fe0f}\u{3164}"), "\"\u{2764}\u{fe0f}\u{3164}\"");
     }
 
     #[test]
