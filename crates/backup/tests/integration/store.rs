@@ -122,13 +122,14 @@ async fn the_region_of_the_bucket_is_found_once() {
 async fn errors_keep_the_message_of_the_store() {
     let s3 = S3::start().await;
     let store = open(&s3.archive("a"));
-    for (status, code) in [(400, "InvalidRequest"), (301, "PermanentRedirect"), (404, "NoSuchBucket")] {
+    for (status, code, reason) in [
+        (400, "InvalidRequest", "400"),
+        (301, "PermanentRedirect", "301"),
+        (404, "NoSuchBucket", "it does not exist"),
+    ] {
         s3.inject([Fault::Status(status, code)]);
         let error = store.catalog().await.unwrap_err().to_string();
-        assert!(
-            error.contains(&status.to_string()) && error.ends_with(&format!(" ({code}: no - no)")),
-            "{error}"
-        );
+        assert!(error.contains(reason) && error.ends_with(&format!(" ({code}: no - no)")), "{error}");
     }
     let error = open(&s3.archive("a").replace("http://", "")).catalog().await.unwrap_err().to_string();
     assert!(error.ends_with("if the server has no TLS, begin the endpoint with http://"), "{error}");
