@@ -23,11 +23,18 @@ const EXPOSED: &[(&str, &str)] = &[
 #[test]
 fn exposed_dependencies_keep_their_released_series() {
     let lock = include_str!("../../../Cargo.lock");
+    let own_crates: String =
+        lock.split("[[package]]").filter(|package| !package.contains("\nsource = ")).collect();
 
     for (name, series) in EXPOSED {
         let package = format!("name = \"{name}\"\nversion = \"");
-        let versions: Vec<_> =
+        let mut versions: Vec<_> =
             lock.split(&package).skip(1).filter_map(|rest| rest.split('"').next()).collect();
+
+        // A version that only third-party crates use is not exposed.
+        if versions.len() > 1 {
+            versions.retain(|version| own_crates.contains(&format!("\"{name} {version}\"")));
+        }
 
         let is_released = matches!(versions[..], [only] if only.starts_with(&format!("{series}.")));
         assert!(is_released, "the API exposes {name} {series}, but the build uses {versions:?}");

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 /// The format that the toolchain in `rust-toolchain.toml` writes.
-const FORMAT_VERSION: u64 = 57;
+const FORMAT_VERSION: u64 = 61;
 
 /// Returns a command that writes `NAME.json` into `directory`. The caller adds the edition and the dependencies.
 pub fn command(name: &str, source: &Path, directory: &Path) -> Command {

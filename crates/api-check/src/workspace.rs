@@ -44,20 +44,29 @@ struct Build {
     metadata: Value,
     /// The build message of each library, by package ID.
     libraries: BTreeMap<String, Value>,
+    /// Cargo builds each copy of a library in a directory of its own.
+    directories: BTreeSet<PathBuf>,
 }
 
 impl Build {
     fn read(messages: &str) -> Result<Self> {
         let mut libraries = BTreeMap::new();
+        let mut directories = BTreeSet::new();
         for line in messages.lines() {
             let message: Value = line.parse().context("cannot parse Cargo's build messages")?;
             let is_library = message["reason"] == "compiler-artifact"
                 && message["profile"]["test"] == false
                 && list(&message["target"]["crate_types"]).all(|kind| kind != "bin");
+            if !is_library {
+                continue;
+            }
+
+            directories
+                .extend(list(&message["filenames"]).map(|file| Path::new(text(file)).with_file_name("")));
 
             // A library that a build script uses is built twice. The copy for the build script is not optimised.
             let id = text(&message["package_id"]).to_owned();
-            if is_library && (message["profile"]["opt_level"] != "0" || !libraries.contains_key(&id)) {
+            if message["profile"]["opt_level"] != "0" || !libraries.contains_key(&id) {
                 libraries.insert(id, message);
             }
         }
@@ -69,7 +78,7 @@ impl Build {
             "--filter-platform",
             host.trim(),
         ]))?;
-        Ok(Self { metadata: metadata.parse()?, libraries })
+        Ok(Self { metadata: metadata.parse()?, libraries, directories })
     }
 
     fn members(&self) -> impl Iterator<Item = &Value> {
@@ -145,7 +154,8 @@ impl Build {
         command.env("CARGO_MANIFEST_DIR", Path::new(text(&package["manifest_path"])).with_file_name(""));
         command.args(list(&library["features"]).map(|feature| format!("--cfg=feature={feature}")));
 
-        command.arg(format!("-Ldependency={}", self.library_file(id)?.with_file_name("").display()));
+        command
+            .args(self.directories.iter().map(|directory| format!("-Ldependency={}", directory.display())));
         for dependency in self.dependencies(id) {
             let file = self.library_file(text(&dependency["pkg"]))?;
             command.arg(format!("--extern={}={}", text(&dependency["name"]), file.display()));

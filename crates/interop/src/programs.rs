@@ -107,12 +107,12 @@ fn build_binaries() -> PathBuf {
     dir
 }
 
-/// Returns `target/<profile>`. Test binaries run from `target/<profile>/deps`.
+/// Returns `target/<profile>`. Test binaries run from `target/<profile>/build/<package>/<hash>/out`.
 fn build_dir() -> PathBuf {
     let test = std::env::current_exe().expect("the test binary has a path");
     let dir = test.parent().expect("the binary has a parent directory");
-    match dir.ends_with("deps") {
-        true => dir.parent().expect("deps/ is in the build directory").to_owned(),
+    match dir.ends_with("out") {
+        true => dir.ancestors().nth(4).expect("out/ is in the build directory").to_owned(),
         false => dir.to_owned(),
     }
 }
