@@ -12,6 +12,7 @@ use rcgen::{
 };
 
 use crate::issuing::ca_params;
+use crate::new_key::new_key;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -92,7 +93,7 @@ impl Ca {
     /// # Errors
     /// Fails only if key generation or signing fails.
     pub fn new(name: &str) -> Result<Self, rcgen::Error> {
-        let (params, key) = (ca_params(name), KeyPair::generate()?);
+        let (params, key) = (ca_params(name), new_key()?);
         let pem = params.self_signed(&key)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
@@ -102,7 +103,7 @@ impl Ca {
     /// # Errors
     /// Fails only if key generation or signing fails.
     pub fn intermediate(&self, name: &str) -> Result<Self, rcgen::Error> {
-        let (params, key) = (ca_params(name), KeyPair::generate()?);
+        let (params, key) = (ca_params(name), new_key()?);
         let pem = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
@@ -125,7 +126,7 @@ impl Ca {
     /// # Errors
     /// Fails if a host name is invalid.
     pub fn issue(&self, leaf: &Leaf) -> Result<Issued, rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let cert = params(leaf)?.signed_by(&key, &self.issuer)?.pem();
         Ok(Issued { cert, key: key.serialize_pem() })
     }
@@ -159,7 +160,7 @@ impl Ca {
 /// # Errors
 /// Fails if a host name is invalid.
 pub fn self_signed(leaf: &Leaf) -> Result<Issued, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let cert = params(leaf)?.self_signed(&key)?.pem();
     Ok(Issued { cert, key: key.serialize_pem() })
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyUsagePurpose, SanType,
 };
 
@@ -20,6 +20,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::info::CertificateInfo;
+use crate::new_key::new_key;
 use crate::{platform, text};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -114,7 +115,7 @@ fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 fn generate(hosts: &[&str], years: u64) -> Result<(String, String), GenerateError> {
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
@@ -158,7 +159,7 @@ MEcCAQAwBQYDK2VxBDsEOawQrelHhOCWAZyK7dWJ9Ha8flCvjeJWzrNXheEQVKU9
 ";
 
     fn expired() -> (String, String) {
-        let key = KeyPair::generate().unwrap();
+        let key = new_key().unwrap();
         let mut params = CertificateParams::default();
         params.not_before = (SystemTime::now() - 2 * YEAR).into();
         params.not_after = (SystemTime::now() - YEAR).into();

@@ -21,6 +21,7 @@ use rustls::pki_types::ServerName;
 use crate::ca::Issued;
 use crate::certificate::Certificate;
 use crate::files::FileError;
+use crate::new_key::new_key;
 use crate::pair::{self, read_chain};
 use crate::revocation::{for_each_list, load_list};
 use crate::verify::{Purpose, VerifyError, verify};
@@ -79,7 +80,7 @@ pub fn is_valid_name(name: &str) -> bool {
 
 /// Generates a CA. `name` should distinguish it from earlier CAs.
 pub fn ca(name: &str, now: SystemTime, lifetime: Duration) -> Result<Issued, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let mut params = ca_params(name);
     params.not_before = (now - BACKDATED).into();
     params.not_after = (now + lifetime).into();
@@ -98,7 +99,7 @@ pub fn issue(
     let certificate = certificate.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
     let signer = Signer { name: String::new(), certificate, key: KeyPair::from_pem(&ca.key)? };
 
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     Ok(Issued {
         cert: signer.sign(subject, &key, &first_serial()?, now, lifetime)?.pem(),
         key: key.serialize_pem(),
@@ -138,7 +139,7 @@ impl Signer {
 
     /// Issues a certificate with a new key.
     pub fn issue(&self, subject: &Subject, now: SystemTime, lifetime: Duration) -> Result<Issued, Error> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let signed = self.sign(subject, &key, &first_serial()?, now, lifetime)?;
         self.verify(&signed, now)?;
 
@@ -373,7 +374,7 @@ mod tests {
     #[test]
     fn a_certificate_names_all_its_earlier_and_later_renewals() {
         let signer = signer();
-        let key = KeyPair::generate().unwrap();
+        let key = new_key().unwrap();
         let first = first_serial().unwrap();
         let subject = Subject { common_name: Some("app".to_owned()), ..Subject::default() };
 

@@ -44,6 +44,7 @@ pub mod inspect;
 pub mod issuing;
 mod names;
 mod negotiation;
+mod new_key;
 mod notices;
 mod pair;
 mod platform;
