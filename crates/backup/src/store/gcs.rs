@@ -16,6 +16,8 @@ pub(super) fn build(settings: &Settings<'_>) -> Result<GoogleCloudStorage, OpenE
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(&url.bucket)
         .with_base_url(url.get("endpoint").as_deref().unwrap_or(ENDPOINT))
+        // Bulk deletion belongs to the JSON API. Some servers lack it, and its failed deletions are not retried.
+        .with_disable_bulk_delete(true)
         .with_retry(settings.retry())
         .with_http_connector(settings.http(settings.transport(None)?));
     let builder = if url.is_set("anonymous") {

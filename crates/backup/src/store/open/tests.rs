@@ -48,6 +48,17 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS
 const S3: &str = "s3://b/p?endpoint=http://127.0.0.1:1";
 
 #[tokio::test]
+async fn s3_and_gcs_delete_each_object_with_a_request_of_its_own() {
+    for url in [S3, "gs://b/p?anonymous=true&endpoint=http://127.0.0.1:1"] {
+        let (store, recorder) = open(url, &KEYS).unwrap();
+        assert!(store.delete(&Name::Manifest).await.unwrap_err().is_refusal());
+
+        let request = recorder.0.lock().unwrap().remove(0);
+        assert_eq!(request.method(), http::Method::DELETE, "{url}");
+    }
+}
+
+#[tokio::test]
 async fn endpoints_and_keys_are_used_as_people_write_them() {
     let keys = [("AWS_ACCESS_KEY_ID", "k\n"), ("AWS_SECRET_ACCESS_KEY", "s\r\n"), ("AWS_REGION", "\"r\" ")];
     let (url, authorization) = request("s3://b/p/?endpoint=127.0.0.1:1", &keys).await;
