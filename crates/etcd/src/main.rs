@@ -153,6 +153,7 @@ fn raise_descriptor_limit() {
 fn disable_huge_pages() {
     // The member also works if the kernel refuses this.
     env::platform::disable_huge_pages();
+    purge::split_huge_pages();
 }
 
 /// Returns the allocator's memory statistics.

@@ -42,6 +42,7 @@ const FIRST: &[Call] = &[
     call!(SYS_madvise),
     call!(SYS_mincore),
     call!(SYS_mremap),
+    call!(SYS_msync),
     call!(SYS_prlimit64),
     call!(SYS_process_vm_readv),
     call!(SYS_rseq),
