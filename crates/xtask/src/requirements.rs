@@ -89,8 +89,8 @@ pub const ALL: &[Requirement] = &[
     },
     Requirement {
         suite: "certificate validation compared with Go",
-        provider: "tools/go version",
-        remedy: "install Go 1.27 or micromamba",
+        provider: "GOTOOLCHAIN=go1.26.12 tools/go version",
+        remedy: "install Go 1.27 or micromamba, and let Go download another toolchain",
         tests: &["no_chain_is_accepted_that_go_rejects"],
     },
     Requirement {

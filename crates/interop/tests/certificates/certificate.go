@@ -152,15 +152,6 @@ func (c *certificate) set(arc int, critical, value string) {
 	c.extensions = append(c.extensions, extension{oid(2, 5, 29, arc), critical, value})
 }
 
-func (c *certificate) has(arc int) bool {
-	for _, e := range c.extensions {
-		if e.id == oid(2, 5, 29, arc) {
-			return true
-		}
-	}
-	return false
-}
-
 func (c *certificate) remove(arc int) {
 	var kept []extension
 	for _, e := range c.extensions {

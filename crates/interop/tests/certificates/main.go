@@ -6,7 +6,7 @@
 // certificates and the roots (both as comma-separated hexadecimal DER), and a description. The verdict is "reject",
 // "accept", or "either" if Go accepts a chain on which retcd may be stricter.
 //
-// The seed determines the shape of all chains. RSA and ECDSA keys are new in each run. Go 1.19 must be able to build this.
+// The seed determines the shape of all chains. RSA and ECDSA keys are new in each run.
 package main
 
 import (
@@ -14,7 +14,6 @@ import (
 	"crypto/x509"
 	"encoding/hex"
 	"fmt"
-	"go/build"
 	"log"
 	"math/rand"
 	"os"
@@ -37,16 +36,6 @@ func must[T any](value T, err error) T {
 		log.Fatal(err)
 	}
 	return value
-}
-
-// goIsAtLeast reports whether this is the given release of Go, such as "go1.24", or a later one.
-func goIsAtLeast(release string) bool {
-	for _, tag := range build.Default.ReleaseTags {
-		if tag == release {
-			return true
-		}
-	}
-	return false
 }
 
 // A scenario is one verification.
@@ -83,10 +72,6 @@ func newScenario() *scenario {
 	for _, c := range append(append(append([]*certificate{}, s.chain...), s.extra...), s.roots...) {
 		// Go ignores the extensions of a version 1 certificate.
 		s.unusual = s.unusual || c.version == "" && len(c.extensions) > 0
-		// Older releases apply the constraints of a CA to its own names too.
-		if !goIsAtLeast("go1.26") && c.has(nameConstraints) {
-			c.remove(alternativeName)
-		}
 	}
 	return s
 }
@@ -146,8 +131,7 @@ func (s *scenario) line() string {
 	if err := verify(presented, roots, s.host); err != nil {
 		verdict = "reject"
 		s.notes = append(s.notes, strconv.Quote(err.Error()))
-	} else if s.unusual || !goIsAtLeast("go1.26") {
-		// etcd 3.7 is built with Go 1.26. Older releases check less.
+	} else if s.unusual {
 		verdict = "either"
 	}
 	return strings.Join([]string{verdict, s.host, presentedText, rootsText, strings.Join(s.notes, ", ")}, "\t")

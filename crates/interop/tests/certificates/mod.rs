@@ -8,6 +8,8 @@ use anyhow::{Context, bail, ensure};
 use tls::verify::{check_client, check_server};
 
 const SOURCES: [&str; 3] = ["main.go", "certificate.go", "traits.go"];
+/// The release that etcd 3.7.5 is built with. Go 1.27 rejects certificates that etcd accepts.
+const GO_OF_ETCD: &str = "go1.26.12";
 /// The time of verification in `main.go`.
 const NOW: i64 = 1_893_456_000;
 
@@ -19,6 +21,7 @@ fn generate(arguments: &[String]) -> anyhow::Result<String> {
         .args(SOURCES)
         .args(arguments)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates"))
+        .env("GOTOOLCHAIN", GO_OF_ETCD)
         .env_remove("GODEBUG")
         .output()
         .context("cannot run tools/go")?;

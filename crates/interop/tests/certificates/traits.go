@@ -227,11 +227,7 @@ func varyPolicies(s *scenario, c *certificate) {
 			member.set(policies, maybeCritical(), sequence(list))
 		}
 	}
-	// Before Go 1.24 these extensions were unknown, and thus not allowed to be critical.
-	critical := ""
-	if choice := maybeCritical(); goIsAtLeast("go1.24") {
-		critical = choice
-	}
+	critical := maybeCritical()
 	skip := func() string { return pick("\x00", "\x00", "\x01", "\x02") }
 	c.set(policyConstraints, critical, sequence(der(0x80, skip())+pick("", "", der(0x81, skip()))))
 	switch other := pick(s.chain...); random.Intn(3) {
