@@ -82,6 +82,8 @@ impl Gate {
     fn admit(&self, request: &[u8]) -> Option<Refusal> {
         let request = String::from_utf8_lossy(request);
         let path = request.strip_prefix("PUT ").or(request.strip_prefix("POST "))?.split(' ').next()?;
+        // The client for GCS encodes the slashes in an object's name.
+        let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
         let mut state = self.state();
         if state.refusal.is_some() {
             return state.refusal;
