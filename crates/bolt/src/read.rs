@@ -266,7 +266,8 @@ impl<'tx> Bucket<'tx> {
     #[inline(always)]
     fn value_on(&self, leaf: &SearchStep<'tx>, key: &[u8]) -> Result<Option<&'tx [u8]>, Error> {
         match leaf.found(key)? {
-            Some(found) => Ok((!found.is_bucket).then_some(found.value)),
+            Some(found) if found.is_bucket => Ok(None),
+            Some(found) => Ok(Some(found.value)),
             None => self.get(key),
         }
     }

@@ -111,9 +111,10 @@ fn build_binaries() -> PathBuf {
 fn build_dir() -> PathBuf {
     let test = std::env::current_exe().expect("the test binary has a path");
     let dir = test.parent().expect("the binary has a parent directory");
-    match dir.ends_with("out") {
-        true => dir.ancestors().nth(4).expect("out/ is in the build directory").to_owned(),
-        false => dir.to_owned(),
+    if dir.ends_with("out") {
+        dir.ancestors().nth(4).expect("out/ is in the build directory").to_owned()
+    } else {
+        dir.to_owned()
     }
 }
 

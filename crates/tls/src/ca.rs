@@ -93,7 +93,8 @@ impl Ca {
     /// # Errors
     /// Fails only if key generation or signing fails.
     pub fn new(name: &str) -> Result<Self, rcgen::Error> {
-        let (params, key) = (ca_params(name), new_key()?);
+        let params = ca_params(name);
+        let key = new_key()?;
         let pem = params.self_signed(&key)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
@@ -103,7 +104,8 @@ impl Ca {
     /// # Errors
     /// Fails only if key generation or signing fails.
     pub fn intermediate(&self, name: &str) -> Result<Self, rcgen::Error> {
-        let (params, key) = (ca_params(name), new_key()?);
+        let params = ca_params(name);
+        let key = new_key()?;
         let pem = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }

@@ -42,7 +42,7 @@ impl Options {
             bootstrap: bootstrap::Options {
                 name: config.name.clone(),
                 data_dir: PathBuf::from(&config.data_dir),
-                wal_dir: (!config.wal_dir.is_empty()).then(|| PathBuf::from(&config.wal_dir)),
+                wal_dir: if config.wal_dir.is_empty() { None } else { Some(PathBuf::from(&config.wal_dir)) },
                 initial_cluster: config.initial_cluster.clone(),
                 initial_cluster_token: config.initial_cluster_token.clone(),
                 advertise_peer_urls: texts(&config.advertise_peer_urls),
@@ -114,8 +114,11 @@ impl Options {
             max_snapshots: usize::try_from(config.max_snapshots).unwrap_or_default(),
             watch_progress_interval: config.progress_interval(),
             auto_compaction: retention(config)?,
-            config_file: (config.quota_in_file == Some(config.quota_backend_bytes))
-                .then(|| config.config_file.clone()),
+            config_file: if config.quota_in_file == Some(config.quota_backend_bytes) {
+                Some(config.config_file.clone())
+            } else {
+                None
+            },
             space_recovery: match config.space_recovery.as_str() {
                 "on" => Recovery::On,
                 "off" => Recovery::Off,
