@@ -267,7 +267,10 @@ struct LoginArgs {
 /// immediately, and the time spent on the page faults would be measured as server latency.
 fn keep_freed_memory() {
     // SAFETY: options may be set at any time.
-    unsafe { libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_purge_delay, -1) }
+    unsafe {
+        libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_purge_delay, -1);
+        libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_remap_threshold, 0);
+    }
 }
 
 fn main() -> anyhow::Result<()> {

@@ -9,7 +9,10 @@
 
 use std::time::{Duration, Instant};
 
-use libmimalloc_sys::{mi_option_allow_thp, mi_option_arena_purge_immediate_size, mi_option_purge_delay};
+use libmimalloc_sys::{
+    mi_option_allow_thp, mi_option_arena_purge_immediate_size, mi_option_purge_delay,
+    mi_option_remap_threshold,
+};
 use server::memory::Shares;
 
 /// A purge delay of twenty days. It is so long that mimalloc in practice never returns memory to the kernel on its own,
@@ -17,6 +20,9 @@ use server::memory::Shares;
 const NEVER_MILLIS: std::ffi::c_long = 20 * 24 * 3600 * 1000;
 /// mimalloc returns a block of this size as soon as it is freed, whatever the delay. No block reaches this tebibyte.
 const NEVER_KIB: std::ffi::c_long = 1 << 30;
+/// The value of `mi_option_remap_threshold` that keeps a growing block in the arena. In a mapping of its own, the block would
+/// be returned as soon as it is freed.
+const NO_REMAPPING: std::ffi::c_long = 0;
 /// The value of `mi_option_allow_thp` that lets a purge split a huge page.
 const MAY_SPLIT: std::ffi::c_long = 1;
 const PURGE_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,6 +52,7 @@ pub fn start(limit: Option<Shares>) {
         unsafe {
             libmimalloc_sys::mi_option_set_default(mi_option_purge_delay, NEVER_MILLIS);
             libmimalloc_sys::mi_option_set_default(mi_option_arena_purge_immediate_size, NEVER_KIB);
+            libmimalloc_sys::mi_option_set_default(mi_option_remap_threshold, NO_REMAPPING);
         }
         server::eager_purge::set_switch(|is_eager| {
             // SAFETY: as above.
@@ -110,9 +117,13 @@ mod tests {
         // Each huge page keeps a few live allocations.
         let mut small: Vec<_> = (0..100_000).map(|index| (index, vec![1_u8; 1000])).collect();
         let large = black_box(vec![1_u8; 64 * MIB as usize]);
+        let mut grown = black_box(vec![1_u8; MIB as usize]);
+        grown.resize(64 * MIB as usize, 1);
+
         small.retain(|(index, _)| index % 1000 == 0);
         drop(large);
-        assert!(anonymous_bytes() > idle + 150 * MIB);
+        drop(black_box(grown));
+        assert!(anonymous_bytes() > idle + 210 * MIB);
 
         // SAFETY: this may be called at any time, from any thread.
         unsafe { libmimalloc_sys::mi_collect(true) }
