@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::expected::Expected;
 use super::package::{Package, output_dir};
-use super::{Options, run_tests};
+use super::{INTEGRATION_PASSES, Options, run_tests};
 use crate::process::{self, command};
 
 /// The packages whose tests get their servers from the test framework. The others test etcd's Go libraries.
@@ -39,5 +39,5 @@ pub fn run(options: &Options) -> Result<()> {
         packages.push(package);
     }
 
-    run_tests(&packages, &expected, &binaries, options)
+    run_tests(&packages, &expected, INTEGRATION_PASSES, &binaries, options)
 }

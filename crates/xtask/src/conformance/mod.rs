@@ -17,6 +17,11 @@ use crate::process::{cache, command, run, stdout, target};
 use expected::{Expected, Verdict};
 use package::Package;
 
+// How many tests of a whole suite must pass, as `docs/start/safety.md` claims. A test that skips itself fails nothing else.
+const STORAGE_PASSES: usize = 105;
+const E2E_PASSES: usize = 284;
+const INTEGRATION_PASSES: usize = 382;
+
 #[derive(clap::Args)]
 struct Binaries {
     /// Test the etcd, etcdctl and etcdutl in this directory [default: build retcd]
@@ -61,7 +66,7 @@ pub fn kubernetes_storage(options: &Options) -> Result<()> {
     // In this package, only this file calls the conformance functions.
     watch_cache.keep_tests_in("watcher_test.go")?;
 
-    run_tests(&[store, delegator, watch_cache], &Expected::default(), &binaries, options)
+    run_tests(&[store, delegator, watch_cache], &Expected::default(), STORAGE_PASSES, &binaries, options)
 }
 
 pub fn etcd_e2e(options: &Options) -> Result<()> {
@@ -88,7 +93,7 @@ pub fn etcd_e2e(options: &Options) -> Result<()> {
         ];
     }
 
-    run_tests(&packages, &expected, &binaries, options)
+    run_tests(&packages, &expected, E2E_PASSES, &binaries, options)
 }
 
 /// Returns the etcd binary with which etcd's tests downgrade and mix clusters.
@@ -103,7 +108,13 @@ fn reported_version(binaries: &Path) -> Result<String> {
     version.map(str::to_owned).with_context(|| format!("etcd --version printed {text:?}"))
 }
 
-fn run_tests(packages: &[Package], expected: &Expected, binaries: &Path, options: &Options) -> Result<()> {
+fn run_tests(
+    packages: &[Package],
+    expected: &Expected,
+    suite_passes: usize,
+    binaries: &Path,
+    options: &Options,
+) -> Result<()> {
     let filters = &options.filters;
     let tests = packages.iter().flat_map(|package| package.tests.iter().map(move |test| (package, test)));
     let queue = Mutex::new(tests.filter(|(package, test)| {
@@ -123,7 +134,8 @@ fn run_tests(packages: &[Package], expected: &Expected, binaries: &Path, options
         }
     });
 
-    summarize(&results.try_iter().collect::<Result<Vec<_>>>()?)
+    let required_passes = if filters.is_empty() { suite_passes } else { 0 };
+    summarize(&results.try_iter().collect::<Result<Vec<_>>>()?, required_passes)
 }
 
 fn run_test(package: &Package, test: &str, expected: &Expected, binaries: &Path) -> Result<Verdict> {
@@ -137,7 +149,7 @@ fn run_test(package: &Package, test: &str, expected: &Expected, binaries: &Path)
     Ok(verdict)
 }
 
-fn summarize(verdicts: &[Verdict]) -> Result<()> {
+fn summarize(verdicts: &[Verdict], required_passes: usize) -> Result<()> {
     let count = |wanted| verdicts.iter().filter(|verdict| **verdict == wanted).count();
     let passed = count(Verdict::Passed);
     let failed = count(Verdict::Failed) + count(Verdict::PassedUnexpectedly);
@@ -151,5 +163,18 @@ fn summarize(verdicts: &[Verdict]) -> Result<()> {
 
     ensure!(failed == 0, "tests failed; their output is in {}", package::output_dir().display());
     ensure!(passed + different > 0, "no test ran");
+    ensure!(passed >= required_passes, "at least {required_passes} tests must pass: check the skipped ones");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suite_fails_if_a_claimed_test_skips_itself() {
+        let verdicts = [Verdict::Passed, Verdict::Skipped, Verdict::FailedAsExpected];
+        assert!(summarize(&verdicts, 1).is_ok());
+        assert!(summarize(&verdicts, 2).is_err());
+    }
 }
