@@ -41,6 +41,8 @@ const PRECISION_MS: i64 = 2000;
 const PROOF_LIFETIME: Duration = Duration::from_secs(60 + 5);
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 const RESTORES_PER_PERIOD: usize = 3;
+/// The preloaded library that steps a member's wall clock.
+const CLOCK_LIBRARY: &str = "clock_offset.so";
 /// This seed pauses a member and fills the storage, with an encrypted archive.
 const DEFAULT_SEED: u64 = 14;
 
@@ -89,7 +91,7 @@ impl Drill {
         let net = Net::start(seed)?;
         std::fs::write(place.dir().join("identity"), IDENTITY)?;
 
-        let library = place.dir().join("clock_offset.so").display().to_string();
+        let library = place.dir().join(CLOCK_LIBRARY).display().to_string();
         let source = root().join("crates/interop/tests/integration/backup/claims/clock_offset.c");
         ensure!(
             Command::new("cc").args(["-shared", "-fPIC", "-o", &library]).arg(source).status()?.success()
@@ -162,6 +164,12 @@ impl Drill {
                 self.cluster.members[victim].run()?;
             }
             Fault::ClockStep(seconds) => {
+                let pid = self.cluster.members[victim].pid().context("the member is not running")?;
+                ensure!(
+                    std::fs::read_to_string(format!("/proc/{pid}/maps"))?.contains(CLOCK_LIBRARY),
+                    "the member has not loaded {CLOCK_LIBRARY}: test dynamically linked binaries"
+                );
+
                 let offset = File::options()
                     .write(true)
                     .open(self.cluster.members[victim].dir().join("clock-offset"))?;
