@@ -150,8 +150,11 @@ def replace_member(cluster: Cluster, member: Machine) -> None:
     cluster.step_on(member, block(REPLACE, "disable"))
     printed = cluster.step(block(REPLACE, "member replace", {"m3": member.name}))
 
-    # The reader first tries the printed variables. With a file that creates a cluster, that must leave nothing behind.
-    if "initial-cluster-state" not in member.run("cat /etc/etcd/etcd.conf.yml"):
+    # The reader first tries the printed variables. With a file that creates a cluster, that must leave nothing behind,
+    # unless all peers that the file names have moved or were removed: the member can then ask nobody.
+    settings = member.run("cat /etc/etcd/etcd.conf.yml")
+    names_a_peer = any(f"//{peer.address}:2380" in settings for peer in cluster.members if peer is not member)
+    if "initial-cluster-state" not in settings and names_a_peer:
         set_variables(member, re.findall(r"^ETCD_.*", printed, re.MULTILINE))
         # Before it writes, a member waits one election timeout for its peers' answers.
         member.run("echo 'election-timeout: 30000' >> /etc/etcd/etcd.conf.yml")
