@@ -8,7 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from .report import describe, print_scenario
-from .scenarios import COVERING_SET, LOSSES_AGAINST_ETCD, LOSSES_AGAINST_LAST_RELEASE, SCENARIOS, Scenario
+from .scenarios import (
+    COVERING_SET,
+    LOSSES_AGAINST_ETCD,
+    LOSSES_AGAINST_LAST_RELEASE,
+    LOSSES_BY_CHANCE,
+    SCENARIOS,
+    Scenario,
+)
 from .trial import Outcomes, TrialError, run_in_namespaces
 from .verdict import Difference, differences
 
@@ -19,7 +26,7 @@ ACCEPTED_LOSSES = {PREVIOUS: LOSSES_AGAINST_LAST_RELEASE, ETCD: LOSSES_AGAINST_E
 
 
 def is_accepted(difference: Difference, reference: str) -> bool:
-    losses = ACCEPTED_LOSSES[reference]
+    losses = ACCEPTED_LOSSES[reference] + LOSSES_BY_CHANCE
     return any(loss.covers(difference.event, difference.application, difference.measure) for loss in losses)
 
 

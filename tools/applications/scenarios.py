@@ -146,6 +146,12 @@ class AcceptedLoss:
         return is_affected and measure in self.measures and any(each.name == event for each in self.events)
 
 
+# These figures are reported, but they compare the placement of a connection and not the products.
+LOSSES_BY_CHANCE = [
+    # A proxy has all its watches on one member. With either product, they are silent if that member is the one cut off.
+    AcceptedLoss(SHORT_CUTS, [Measure.LATEST_EVENT], (Route.PROXY,)),
+]
+
 # COMPAT.md must list each of these.
 LOSSES_AGAINST_ETCD = [
     # Space recovery compacts history, and watchers that lag behind must list again.
