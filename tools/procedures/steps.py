@@ -151,7 +151,7 @@ def replace_member(cluster: Cluster, member: Machine) -> None:
     printed = cluster.step(block(REPLACE, "member replace", {"m3": member.name}))
 
     # The reader first tries the printed variables. With a file that creates a cluster, that must leave nothing behind,
-    # unless all peers that the file names have moved or were removed: the member can then ask nobody.
+    # unless no peer is still at an address that the file names: the member then gets no answer.
     settings = member.run("cat /etc/etcd/etcd.conf.yml")
     names_a_peer = any(f"//{peer.address}:2380" in settings for peer in cluster.members if peer is not member)
     if "initial-cluster-state" not in settings and names_a_peer:
