@@ -100,11 +100,14 @@ impl Streaming {
             }
         }
         let mut rest = input;
-        if let (Some(field), (_, Some(value))) = (field, read_value(&mut rest)?)
-            && (field.repeated || field.oneof.is_some() || !is_default(field, value))
-        {
-            message.start_field(field, self.form, json)?;
-            encode_value(field.kind, value, self.form, json, depth)?;
+        if let (Some(field), (_, Some(value))) = (field, read_value(&mut rest)?) {
+            if field.repeated || field.oneof.is_some() || !is_default(field, value) {
+                message.start_field(field, self.form, json)?;
+                encode_value(field.kind, value, self.form, json, depth)?;
+            } else if message.last.is_some_and(|last| last.number >= field.number) {
+                // This default value could override one that has already been written.
+                return None;
+            }
         }
         let used = input.len() - rest.len();
         message.left -= used;
@@ -240,5 +243,14 @@ mod tests {
         assert_eq!(push(4, &[0x20, 2, 0x18, 1]), Err(EncodeError), "the fields are out of order");
         assert_eq!(push(2, &[0x18, 1, 0x20, 2]), Err(EncodeError), "there is input after the end");
         assert_eq!(push(3, &[0x12, 9, 0]), Err(EncodeError), "a field is longer than its message");
+    }
+
+    #[test]
+    fn a_default_value_cannot_override_a_written_field() {
+        let push = |wire: &[u8]| streaming(RANGE, wire.len()).push(wire, &mut Vec::new());
+
+        assert_eq!(push(&[0x18, 1, 0x20, 0]), Ok(()), "the default value is in order");
+        assert_eq!(push(&[0x20, 2, 0x20, 0]), Err(EncodeError), "it overrides the last field");
+        assert_eq!(push(&[0x18, 1, 0x20, 2, 0x18, 0]), Err(EncodeError), "it overrides an earlier field");
     }
 }
