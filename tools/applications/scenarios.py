@@ -149,6 +149,7 @@ class AcceptedLoss:
 # These figures are reported, but they compare the placement of a connection and not the products.
 LOSSES_BY_CHANCE = [
     # A proxy has all its watches on one member. With either product, they are silent if that member is the one cut off.
+    # The run does not know that member, so it accepts late events from a healthy one too. Missed events still fail it.
     AcceptedLoss(SHORT_CUTS, [Measure.LATEST_EVENT], (Route.PROXY,)),
 ]
 
