@@ -14,11 +14,7 @@ class Informer:
 
     def start(self, kubeconfig: Path, namespace: str) -> None:
         self.stop()
-        # A list that is streamed through such short watches would never finish.
-        environment = {"KUBE_FEATURE_WatchListClient": "false"}
-        self.process = Popen(
-            [self.binary, kubeconfig, namespace, "configmaps"], stdin=PIPE, stdout=PIPE, text=True, env=environment
-        )
+        self.process = Popen([self.binary, kubeconfig, namespace, "configmaps"], stdin=PIPE, stdout=PIPE, text=True)
         self.uids()
 
     def uids(self) -> set[str]:

@@ -36,7 +36,7 @@ func main() {
 	objects := dynamic.NewForConfigOrDie(config).Resource(resource).Namespace(os.Args[2])
 
 	ctx := context.Background()
-	informer := cache.NewSharedInformer(interrupted(objects), &unstructured.Unstructured{}, 0)
+	informer := cache.NewSharedInformer(plainLists{interrupted(objects)}, &unstructured.Unstructured{}, 0)
 	go informer.RunWithContext(ctx)
 	cache.WaitForCacheSync(ctx.Done(), informer.HasSynced)
 
@@ -48,6 +48,11 @@ func main() {
 		fmt.Println(strings.Join(uids, " "))
 	}
 }
+
+// plainLists keeps the informer from streaming its list through a watch, which would end before the list does.
+type plainLists struct{ *cache.ListWatch }
+
+func (plainLists) IsWatchListSemanticsUnSupported() bool { return true }
 
 func interrupted(objects dynamic.ResourceInterface) *cache.ListWatch {
 	return &cache.ListWatch{
