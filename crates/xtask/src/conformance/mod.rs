@@ -20,6 +20,7 @@ use package::Package;
 // How many tests of a whole suite must pass, as `docs/start/safety.md` claims. A test that skips itself fails nothing else.
 const STORAGE_PASSES: usize = 105;
 const E2E_PASSES: usize = 284;
+// This leaves out `TestWatchResumeAfterDisconnect`, which skips itself if it loses a race.
 const INTEGRATION_PASSES: usize = 382;
 
 #[derive(clap::Args)]
