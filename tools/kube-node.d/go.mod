@@ -1,4 +1,4 @@
-// What `tools/kube-node build` compiles: the load of `tools/check-apiserver`, and simulated nodes and members for `operator/check`.
+// What `tools/kube-node build` compiles: the load of `tools/check-apiserver`, and simulated members for `operator/check`.
 // `tools/check-accidents` compiles the informer, and `tools/check-applications` the application.
 module retcd.io/kube-node
 
