@@ -135,6 +135,11 @@ impl Drill {
 
     /// Injects a fault and ends it. Three of four faults hit the uploading member.
     fn suffer(&mut self, fault: Fault) -> anyhow::Result<()> {
+        // A restore cannot notice that two uploaders' clocks differ: see "Estimated times" in `docs/reference/backup.md`.
+        if matches!(fault, Fault::ClockStep(_)) {
+            self.wait_for_one_uploader()?;
+        }
+
         let name = status(&self.cluster.members[0])?.shipper_name;
         let uploader: usize = name.trim_start_matches('n').parse().context("no member uploads")?;
         let victim = (uploader + usize::from(self.draw.below(4) == 0)) % 3;
@@ -189,6 +194,15 @@ impl Drill {
         self.periods.push(began..now());
         run(&self.cluster.members[victim], &["--command-timeout=60s", "backup", "now"])?;
         Ok(())
+    }
+
+    /// After a takeover, the previous uploader continues until it next renews its claim.
+    fn wait_for_one_uploader(&self) -> anyhow::Result<()> {
+        eventually("all members name the same uploader", || {
+            let names = self.cluster.members.iter().map(|member| Ok(status(member)?.shipper_name));
+            let names = names.collect::<anyhow::Result<Vec<_>>>()?;
+            Ok(names.iter().all(|name| !name.is_empty() && *name == names[0]))
+        })
     }
 
     /// Checks the status of these members for some time.
