@@ -29,6 +29,8 @@ func begin(url string) *cluster {
 type member struct {
 	pb.UnimplementedMaintenanceServer
 	pb.UnimplementedClusterServer
+	pb.UnimplementedKVServer
+	pb.UnimplementedAuthServer
 	*cluster
 	url string
 }
@@ -54,6 +56,20 @@ func (m member) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, 
 		return nil, status.Error(codes.Unavailable, "etcdserver: server stopped")
 	}
 	return &pb.StatusResponse{Header: m.header(), Version: version, StorageVersion: "3.7.0", Leader: m.leader, IsLearner: m.self().IsLearner, RaftIndex: 9}, nil
+}
+
+// Range answers the read of the operator's health check.
+func (m member) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
+	m.lock.Lock()
+	defer m.lock.Unlock()
+	return &pb.RangeResponse{Header: m.header()}, nil
+}
+
+// AuthStatus answers the health check's test entry.
+func (m member) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
+	m.lock.Lock()
+	defer m.lock.Unlock()
+	return &pb.AuthStatusResponse{Header: m.header()}, nil
 }
 
 func (m member) MoveLeader(_ context.Context, request *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {

@@ -124,6 +124,8 @@ func handler(member member) http.Handler {
 	calls := grpc.NewServer()
 	pb.RegisterMaintenanceServer(calls, member)
 	pb.RegisterClusterServer(calls, member)
+	pb.RegisterKVServer(calls, member)
+	pb.RegisterAuthServer(calls, member)
 	return http.HandlerFunc(func(answer http.ResponseWriter, request *http.Request) {
 		if request.ProtoMajor == 2 {
 			calls.ServeHTTP(answer, request)
