@@ -135,7 +135,7 @@ impl Drill {
 
     /// Injects a fault and ends it. Three of four faults hit the uploading member.
     fn suffer(&mut self, fault: Fault) -> anyhow::Result<()> {
-        // A restore cannot notice that two uploaders' clocks differ: see "Estimated times" in `docs/reference/backup.md`.
+        // A restore cannot notice that two uploaders' clocks differ: see "Wrong clocks" in `docs/reference/backup.md`.
         if matches!(fault, Fault::ClockStep(_)) {
             self.wait_for_one_uploader()?;
         }
