@@ -167,7 +167,7 @@ spec:
             app.kubernetes.io/name: retcd-operator
       containers:
       - name: operator
-        image: localhost/retcd/operator:0.9.0
+        image: localhost/retcd/operator:0.10.0
         args:
         - run
         # Use a new tag for each build, because nodes do not pull a tag that they already have.

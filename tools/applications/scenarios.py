@@ -163,18 +163,4 @@ LOSSES_AGAINST_ETCD = [
 ]
 
 # The changelog must name each of these. Empty the list after a release.
-LOSSES_AGAINST_LAST_RELEASE = [
-    # A watch that requires no leader stays silent on a cut-off member, and so does the watch of a waiting locker.
-    AcceptedLoss(SHORT_CUTS, [Measure.LATEST_EVENT]),
-    AcceptedLoss(SHORT_CUTS, [Measure.SLOWEST_CALL, Measure.LONGEST_PAUSE], programs=(Program.GO_LOCKER,)),
-    # Behind a TCP load balancer, such a watch keeps the client's connection on that member. So does HTTP/1.
-    AcceptedLoss(
-        SHORT_CUTS,
-        [Measure.FAILED_CALLS, Measure.SLOWEST_CALL, Measure.LOST_SESSIONS, Measure.RECOVERY],
-        (Route.HAPROXY,),
-    ),
-    # A write through a single endpoint fails as early as on etcd.
-    AcceptedLoss(SHORT_CUTS, [Measure.FAILED_CALLS], (Route.SINGLE,), (Program.KUBERNETES,)),
-    # A quiet watch cannot resume if its last revision is compacted.
-    AcceptedLoss([events.ROLLING_RESTART], [Measure.ENDED_WATCHES]),
-]
+LOSSES_AGAINST_LAST_RELEASE: list[AcceptedLoss] = []
