@@ -122,7 +122,7 @@ impl IntervalSet {
             self.root = self.without(self.root, at);
             self.free.push(at);
             let node = self.node_mut(at);
-            let watchers = std::mem::replace(&mut node.watchers, WatcherList::Many(Vec::new()));
+            let watchers = std::mem::replace(&mut node.watchers, WatcherList::Many(Default::default()));
             taken.push((std::mem::take(&mut node.start), node.end.take(), watchers));
         }
         taken

@@ -6,7 +6,7 @@
 //!   per event, so there are at most [`CLASSES`] of them.
 //! - All other ranges, including prefixes of other lengths, are in the interval tree.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use types::KeyRange;
@@ -23,14 +23,14 @@ const CLASS_FROM: usize = 256;
 #[derive(Debug)]
 pub(crate) enum WatcherList {
     One(u32),
-    Many(Vec<u32>),
+    Many(BTreeSet<u32>),
 }
 
 impl WatcherList {
     pub(crate) fn push(&mut self, watcher: u32) {
         match self {
-            Self::One(only) => *self = Self::Many(vec![*only, watcher]),
-            Self::Many(all) => all.push(watcher),
+            Self::One(only) => *self = Self::Many(BTreeSet::from([*only, watcher])),
+            Self::Many(all) => _ = all.insert(watcher),
         }
     }
 
@@ -39,9 +39,7 @@ impl WatcherList {
         match self {
             Self::One(only) => *only == watcher,
             Self::Many(all) => {
-                if let Some(at) = all.iter().position(|other| *other == watcher) {
-                    all.swap_remove(at);
-                }
+                all.remove(&watcher);
                 all.is_empty()
             }
         }
@@ -50,7 +48,7 @@ impl WatcherList {
     pub(crate) fn append_to(&self, found: &mut Vec<u32>) {
         match self {
             Self::One(only) => found.push(*only),
-            Self::Many(all) => found.extend_from_slice(all),
+            Self::Many(all) => found.extend(all),
         }
     }
 }
@@ -187,6 +185,23 @@ mod tests {
         assert!(!is_prefix(b"a/", Some(b"a/0")));
         assert!(!is_prefix(b"\xff", Some(b"")));
         assert!(!is_prefix(b"", None));
+    }
+
+    /// A removal that searched a list would make this take minutes.
+    #[test]
+    fn very_many_watchers_of_one_key_or_range_can_leave() {
+        const WATCHERS: u32 = 300_000;
+        let key = "ns-0001/pod";
+
+        for range in [KeyRange::Single(key.into()), prefix(1), KeyRange::From("ns".into())] {
+            let mut matcher = Matcher::default();
+            (0..WATCHERS).for_each(|watcher| matcher.insert(&range, watcher));
+            (1..WATCHERS).rev().for_each(|watcher| matcher.remove(&range, watcher));
+
+            let mut found = Vec::new();
+            matcher.find(key.as_bytes(), &mut found);
+            assert_eq!(found, [0]);
+        }
     }
 
     /// Each watcher is found exactly once, whether its prefix is in the interval tree or has moved to the hash map for

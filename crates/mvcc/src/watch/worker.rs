@@ -74,7 +74,7 @@ pub(crate) struct Watcher {
 struct StreamEntry {
     shared: Arc<StreamShared>,
     watchers: BTreeSet<u32>,
-    stalled: Vec<u32>,
+    stalled: BTreeSet<u32>,
     tick: Duration,
     interval: Duration,
     /// The number of watcher creations and cancellations that the worker has processed.
@@ -284,7 +284,7 @@ impl HubWorker {
                 let interval = base + jitter;
                 let tick = now + interval;
                 self.ticks.insert((tick, number));
-                let (watchers, stalled) = (BTreeSet::new(), Vec::new());
+                let (watchers, stalled) = (BTreeSet::new(), BTreeSet::new());
                 let entry = StreamEntry {
                     shared,
                     watchers,
@@ -402,7 +402,7 @@ impl HubWorker {
         if let Some(entry) = self.streams.get_mut(&watcher.stream.number) {
             entry.watchers.remove(&at);
             if watcher.state == State::Stalled {
-                entry.stalled.retain(|other| *other != at);
+                entry.stalled.remove(&at);
             }
         }
         self.free.push(at);
@@ -600,7 +600,7 @@ impl HubWorker {
         watcher.min_revision = revision;
         self.stalled += 1;
         if let Some(entry) = self.streams.get_mut(&watcher.stream.number) {
-            entry.stalled.push(at);
+            entry.stalled.insert(at);
         }
     }
 
