@@ -18,18 +18,18 @@ use proto::etcdserverpb as pb;
 use types::LeaseId;
 
 /// The state needed to authorize a request.
-pub struct Access<'a> {
+pub struct Access<'a, Name = String> {
     /// The users and roles.
     pub auth: &'a AuthStore,
     /// The leases and their attached keys.
     pub lessor: &'a Lessor,
     /// The user who makes the request.
-    pub who: &'a Identity,
+    pub who: &'a Identity<Name>,
 }
 
 type Verdict = Result<(), AuthError>;
 
-impl Access<'_> {
+impl<Name: AsRef<[u8]>> Access<'_, Name> {
     /// Authorizes a range request.
     ///
     /// # Errors

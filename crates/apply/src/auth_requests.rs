@@ -5,8 +5,9 @@
 //!
 //! **Source**: etcd `server/etcdserver/apply/{auth,backend}.go`.
 
-use auth::{AuthError, AuthStore, Bucket, Done, Identity, LegacyHash, ROOT, Record};
+use auth::{AuthError, AuthStore, Bucket, Done, Identity, LegacyHash, ROOT, Record, name_text};
 use backend::{BucketId, Change};
+use bytes::Bytes;
 use proto::{authpb, etcdserverpb as pb};
 use types::{CompatVersion, LeaseId};
 
@@ -24,7 +25,7 @@ pub fn to_change(record: Record) -> Change {
     Change { bucket, key: record.key, value: record.value }
 }
 
-pub(crate) fn identity(request: &pb::InternalRaftRequest) -> Identity {
+pub(crate) fn identity(request: &pb::InternalRaftRequest) -> Identity<Bytes> {
     let header = request.header.as_ref();
     Identity {
         username: header.map(|header| header.username.clone()).unwrap_or_default(),
@@ -95,8 +96,13 @@ impl Applier {
             Some(user) if user.no_password != Some(true) => {}
             _ => return Applied::refuse(AuthError::AuthFailed),
         }
+
+        // A name that is not UTF-8 gets no token here, because its requests would stop members of etcd 3.7.
         let index = context.position.index.saturating_sub(1);
-        let token = auth.tokens.assign(&login.name, &login.simple_token, index, context.now);
+        let token = match str::from_utf8(&login.name) {
+            Ok(name) => auth.tokens.assign(name, &login.simple_token, index, context.now),
+            Err(_) => String::new(),
+        };
         Applied::reply(Reply::Authenticate(pb::AuthenticateResponse { header: self.header(), token }))
     }
 
@@ -109,16 +115,16 @@ impl Applier {
             return Some(Ok(Reply::AuthStatus(pb::AuthStatusResponse { header, enabled, auth_revision })));
         }
         if request.auth_user_list.is_some() {
-            let users = auth.users().map(|user| user.name.clone()).collect();
+            let users = auth.users().map(|user| name_text(&user.name)).collect();
             return Some(Ok(Reply::AuthUsers(pb::AuthUserListResponse { header, users })));
         }
         if request.auth_role_list.is_some() {
-            let roles = auth.roles().map(|role| role.name.clone()).collect();
+            let roles = auth.roles().map(|role| name_text(&role.name)).collect();
             return Some(Ok(Reply::AuthRoles(pb::AuthRoleListResponse { header, roles })));
         }
         if let Some(get) = &request.auth_user_get {
             let Some(user) = auth.user(&get.name) else { return Some(Err(AuthError::UserNotFound)) };
-            let roles = user.roles.clone();
+            let roles = user.roles.iter().map(name_text).collect();
             return Some(Ok(Reply::AuthUser(pb::AuthUserGetResponse { header, roles })));
         }
         if let Some(get) = &request.auth_role_get {
@@ -195,8 +201,8 @@ fn or_own(verdict: Result<(), AuthError>, is_own: impl FnOnce() -> bool) -> Resu
 fn full_access() -> authpb::Permission {
     authpb::Permission {
         perm_type: authpb::permission::Type::Readwrite.into(),
-        key: bytes::Bytes::new(),
-        range_end: bytes::Bytes::from_static(b"\0"),
+        key: Bytes::new(),
+        range_end: Bytes::from_static(b"\0"),
     }
 }
 

@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::{Backend, WriteSet};
-use bytes::Bytes;
+use membership::Decoded;
 use mvcc::Store;
 use proto::etcdserverpb as pb;
 use types::{CompatVersion, Entry, EntryKind, LogPosition, MemberId, RequestId};
@@ -169,7 +169,9 @@ impl Applier {
                     false => Applied::nothing(),
                 }
             }
-            EntryKind::Normal => self.apply_normal(&entry.data, &mut context)?,
+            EntryKind::Normal => {
+                membership::with_request(&entry.data, |decoded| self.apply_normal(decoded, &mut context))?
+            }
             EntryKind::ConfChange => self.apply_conf_change(&entry.data, &context, replayed)?,
             EntryKind::ConfChangeV2 => return Err(FatalApplyError::ConfChangeV2 { index: entry.index }),
         };
@@ -185,9 +187,9 @@ impl Applier {
         Ok(applied)
     }
 
-    fn apply_normal(&mut self, data: &Bytes, context: &mut Context) -> Result<Applied, FatalApplyError> {
+    fn apply_normal(&mut self, decoded: Decoded, context: &mut Context) -> Result<Applied, FatalApplyError> {
         let index = context.position.index;
-        let request = match membership::decode_entry(data.clone()) {
+        let request = match decoded {
             Ok(Some(request)) => request,
             Ok(None) => {
                 self.backend.append(context.write_set());

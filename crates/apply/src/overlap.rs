@@ -94,7 +94,7 @@ impl Applier {
 }
 
 fn concerns_members(entry: &Entry) -> bool {
-    let request = || membership::decode_entry(entry.data.clone()).ok().flatten();
+    let request = || membership::decode_outline(&entry.data).ok().flatten();
     entry.kind != EntryKind::Normal
         || request().is_some_and(|request| {
             request.cluster_member_attr_set.is_some() || request.cluster_version_set.is_some()

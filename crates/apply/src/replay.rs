@@ -165,7 +165,7 @@ impl Replayer {
             self.last_ambiguous = Some(entry.index);
         }
 
-        let request = || membership::decode_entry(entry.data.clone()).ok().flatten();
+        let request = || membership::decode_outline(&entry.data).ok().flatten();
         if has_later_auth || (may_have_succeeded && request().as_ref().is_some_and(changes_auth)) {
             self.last_ambiguous_auth = Some(entry.index);
         }
@@ -180,7 +180,7 @@ impl Replayer {
 
     /// Such an entry shows that the auth revision was raised outside the Raft log.
     fn has_later_auth_revision(&self, entry: &Entry) -> bool {
-        let header = || membership::decode_entry(entry.data.clone()).ok()??.header;
+        let header = || membership::decode_outline(&entry.data).ok()??.header;
         entry.kind == EntryKind::Normal
             && header().is_some_and(|header| header.auth_revision > self.applier.shared.auth().revision())
     }

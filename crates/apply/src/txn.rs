@@ -8,6 +8,7 @@
 //! **Source**: etcd `server/etcdserver/txn/txn.go`.
 
 use lease::Lessor;
+use membership::MAX_NESTED_LEVELS;
 use mvcc::{KeyMeta, RangeQuery, RangeResult, ReadError, Store};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
@@ -239,12 +240,13 @@ pub(crate) fn execute(
     txn: &pb::TxnRequest,
     path: &Path,
 ) -> Result<pb::TxnResponse, Failure> {
-    execute_from(target, txn, &mut path.0.iter().copied())
+    execute_from(target, txn, 0, &mut path.0.iter().copied())
 }
 
 fn execute_from(
     target: &mut impl Execute,
     txn: &pb::TxnRequest,
+    level: usize,
     path: &mut std::iter::Copied<std::slice::Iter<'_, bool>>,
 ) -> Result<pb::TxnResponse, Failure> {
     let succeeded = path.next().unwrap_or_default();
@@ -258,7 +260,10 @@ fn execute_from(
                 Some(Response::ResponseDeleteRange(target.delete_range(request)?))
             }
             Some(Request::RequestTxn(nested)) => {
-                Some(Response::ResponseTxn(execute_from(target, nested, path)?))
+                let response = execute_from(target, nested, level + 1, path)?;
+                // Only etcd proposes a deeper transaction, so no client waits for this response here. Dropping all of its
+                // levels could overflow the stack of the thread that receives it.
+                if level < MAX_NESTED_LEVELS { Some(Response::ResponseTxn(response)) } else { None }
             }
             None => None,
         };

@@ -11,9 +11,11 @@ use crate::error::AuthError;
 use crate::store::{Account, AuthStore};
 
 /// The user who makes a request. A revision of 0 means that the request has no credentials.
+///
+/// The name of a client is text. In a Raft entry it is bytes, because etcd 3.5 and 3.6 accept names that are not UTF-8.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
-    pub username: String,
+pub struct Identity<Name = String> {
+    pub username: Name,
     /// The auth revision at which the user was authenticated.
     pub revision: u64,
 }
@@ -23,7 +25,12 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the request has no user, its auth revision is out of date, or the user lacks the permission.
-    pub fn may_read(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+    pub fn may_read(
+        &self,
+        who: &Identity<impl AsRef<[u8]>>,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), AuthError> {
         self.may(who, |account| account.reads.covers(key, range_end))
     }
 
@@ -31,11 +38,20 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails in the same cases as [`AuthStore::may_read`].
-    pub fn may_write(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+    pub fn may_write(
+        &self,
+        who: &Identity<impl AsRef<[u8]>>,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), AuthError> {
         self.may(who, |account| account.writes.covers(key, range_end))
     }
 
-    fn may(&self, who: &Identity, allows: impl FnOnce(&Account) -> bool) -> Result<(), AuthError> {
+    fn may(
+        &self,
+        who: &Identity<impl AsRef<[u8]>>,
+        allows: impl FnOnce(&Account) -> bool,
+    ) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());
         }
@@ -45,7 +61,7 @@ impl AuthStore {
         if who.revision < self.revision {
             return Err(AuthError::OldRevision);
         }
-        match self.users.get(&who.username) {
+        match self.users.get(who.username.as_ref()) {
             Some(account) if account.is_root || allows(account) => Ok(()),
             _ => Err(AuthError::PermissionDenied),
         }
@@ -55,26 +71,26 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the request has no user, or if the user does not exist or lacks the root role.
-    pub fn may_administrate(&self, who: Option<&Identity>) -> Result<(), AuthError> {
+    pub fn may_administrate(&self, who: Option<&Identity<impl AsRef<[u8]>>>) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());
         }
-        let who = who.filter(|who| !who.username.is_empty()).ok_or(AuthError::UserEmpty)?;
-        let account = self.users.get(&who.username).ok_or(AuthError::UserNotFound)?;
+        let who = who.filter(|who| !who.username.as_ref().is_empty()).ok_or(AuthError::UserEmpty)?;
+        let account = self.users.get(who.username.as_ref()).ok_or(AuthError::UserNotFound)?;
         if account.is_root { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
 
     /// Returns the identity under which to run an administrative request that has no user of its own. This is the user
     /// named `root`, provided that it has the root role. Otherwise it is the first user who has the root role.
     pub fn administrator(&self) -> Option<Identity> {
-        let is_root = |name: &&str| self.users.get(*name).is_some_and(|account| account.is_root);
-        let other = || self.users.keys().map(String::as_str).find(is_root);
+        let is_root = |name: &&str| self.users.get(name.as_bytes()).is_some_and(|account| account.is_root);
+        let other = || self.users.keys().filter_map(|name| str::from_utf8(name).ok()).find(is_root);
         let username = Some(ROOT).filter(is_root).or_else(other)?;
         Some(Identity { username: username.to_owned(), revision: self.revision })
     }
 
     /// Returns whether the user's record lists this role.
-    pub fn has_role(&self, username: &str, role: &str) -> bool {
-        self.user(username).is_some_and(|user| user.roles.iter().any(|held| held == role))
+    pub fn has_role(&self, username: impl AsRef<[u8]>, role: impl AsRef<[u8]>) -> bool {
+        self.user(username).is_some_and(|user| user.roles.iter().any(|held| held == role.as_ref()))
     }
 }

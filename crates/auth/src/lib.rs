@@ -44,10 +44,10 @@ pub use error::AuthError;
 pub use grant::exceeds_grant;
 pub use ranges::RangeSet;
 pub use record::{
-    AuthKeyError, Permission, PermissionKind, RecordError, Role, User, decode_enabled, decode_revision,
-    encode_enabled, encode_revision,
+    AuthKeyError, Permission, PermissionKind, Role, User, decode_enabled, decode_revision,
+    decode_user_message, encode_enabled, encode_revision, name_text,
 };
-pub use rules::{Bucket, Done, LegacyHash, Note, Record};
+pub use rules::{Bucket, Done, LegacyHash, Note, Record, check_name_length};
 pub use store::{AuthStore, LoadError};
 pub use tokens::Tokens;
 

@@ -37,8 +37,8 @@ pub struct TooLong;
 ///
 /// # Panics
 /// Panics if the cost is not between [`MIN_COST`] and [`MAX_COST`].
-pub fn hash(password: &str, cost: u32, salt: [u8; 16]) -> Result<String, TooLong> {
-    if password.len() > MAX_BYTES {
+pub fn hash(password: impl AsRef<[u8]>, cost: u32, salt: [u8; 16]) -> Result<String, TooLong> {
+    if password.as_ref().len() > MAX_BYTES {
         return Err(TooLong);
     }
     let hash =
@@ -135,8 +135,8 @@ mod tests {
         {
             assert!(!verify(junk, ""));
         }
-        assert_eq!(hash(&"x".repeat(73), MIN_COST, [0; 16]), Err(TooLong));
-        assert!(hash(&"x".repeat(72), MIN_COST, [0; 16]).is_ok());
+        assert_eq!(hash("x".repeat(73), MIN_COST, [0; 16]), Err(TooLong));
+        assert!(hash("x".repeat(72), MIN_COST, [0; 16]).is_ok());
     }
 
     #[test]

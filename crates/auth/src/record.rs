@@ -1,7 +1,9 @@
 //! Encodes and decodes the records in the three auth buckets.
+//!
+//! Names are bytes, because etcd 3.5 stores names that are not UTF-8.
 
 use bytes::Bytes;
-use prost::Message;
+use prost::{DecodeError, Message};
 use proto::authpb;
 
 /// The type of access that a permission grants.
@@ -28,11 +30,11 @@ pub struct Permission {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     /// The user name, which is also the key in the bucket.
-    pub name: String,
+    pub name: Bytes,
     /// The bcrypt hash, or empty for a user without a password.
     pub password_hash: Bytes,
     /// The names of the user's roles, sorted.
-    pub roles: Vec<String>,
+    pub roles: Vec<Bytes>,
     /// Whether the user has no password and can authenticate only with a client certificate. It is `None` in records
     /// from etcd 3.3, which had no user options, and stays `None` when such a record is updated.
     pub no_password: Option<bool>,
@@ -42,23 +44,9 @@ pub struct User {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     /// The role name, which is also the key in the bucket.
-    pub name: String,
+    pub name: Bytes,
     /// The permissions, sorted by key.
     pub permissions: Vec<Permission>,
-}
-
-/// A user or role record cannot be decoded.
-#[derive(Debug, thiserror::Error)]
-pub enum RecordError {
-    /// The record is not a valid protobuf message of the expected type.
-    #[error("record is not a valid protobuf message")]
-    Decode(#[from] prost::DecodeError),
-    /// The name is not valid UTF-8.
-    #[error("name {name:02x?} is not UTF-8")]
-    Name {
-        /// The raw bytes of the name.
-        name: Vec<u8>,
-    },
 }
 
 /// A value in the `auth` bucket has the wrong length.
@@ -127,7 +115,7 @@ impl User {
     /// Encodes the user as a record of the `authUsers` bucket.
     pub fn encode(&self) -> Bytes {
         let message = authpb::User {
-            name: Bytes::copy_from_slice(self.name.as_bytes()),
+            name: self.name.clone(),
             password: self.password_hash.clone(),
             roles: self.roles.clone(),
             options: self.no_password.map(|no_password| authpb::UserAddOptions { no_password }),
@@ -136,10 +124,10 @@ impl User {
     }
 
     /// Decodes a record of the `authUsers` bucket. Records from etcd 3.3 have no options.
-    pub fn decode(value: Bytes) -> Result<Self, RecordError> {
-        let message = authpb::User::decode(value)?;
+    pub fn decode(value: Bytes) -> Result<Self, DecodeError> {
+        let message = decode_user_message(&value)?;
         Ok(Self {
-            name: text(&message.name)?,
+            name: message.name,
             password_hash: message.password,
             roles: message.roles,
             no_password: message.options.map(|options| options.no_password),
@@ -151,22 +139,35 @@ impl Role {
     /// Encodes the role as a record of the `authRoles` bucket.
     pub fn encode(&self) -> Bytes {
         let message = authpb::Role {
-            name: Bytes::copy_from_slice(self.name.as_bytes()),
+            name: self.name.clone(),
             key_permission: self.permissions.iter().map(Permission::to_proto).collect(),
         };
         message.encode_to_vec().into()
     }
 
     /// Decodes a record of the `authRoles` bucket.
-    pub fn decode(value: Bytes) -> Result<Self, RecordError> {
+    pub fn decode(value: Bytes) -> Result<Self, DecodeError> {
         let message = authpb::Role::decode(value)?;
         let permissions = message.key_permission.into_iter().map(Permission::from_proto).collect();
-        Ok(Self { name: text(&message.name)?, permissions })
+        Ok(Self { name: message.name, permissions })
     }
 }
 
-fn text(name: &[u8]) -> Result<String, RecordError> {
-    String::from_utf8(name.to_vec()).map_err(|error| RecordError::Name { name: error.into_bytes() })
+/// Decodes a record of the `authUsers` bucket. etcd stores a user's options with the unknown fields that the client sent.
+///
+/// # Errors
+/// Fails if the record is damaged.
+pub fn decode_user_message(record: &[u8]) -> Result<authpb::User, DecodeError> {
+    authpb::User::decode(record).or_else(|error| {
+        goproto::fields(record)
+            .and_then(|fields| goproto::decode_from_member(".authpb.User", fields))
+            .map_err(|_| error)
+    })
+}
+
+/// Returns a name for a response or the server log, with any invalid UTF-8 replaced.
+pub fn name_text(name: impl AsRef<[u8]>) -> String {
+    String::from_utf8_lossy(name.as_ref()).into_owned()
 }
 
 /// Encodes the value of `authEnabled`.

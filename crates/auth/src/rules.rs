@@ -14,7 +14,7 @@ use proto::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
 
 use crate::error::AuthError;
-use crate::record::{Permission, Role, User, encode_enabled, encode_revision};
+use crate::record::{Permission, Role, User, encode_enabled, encode_revision, name_text};
 use crate::store::AuthStore;
 use crate::{ENABLED_KEY, REVISION_KEY, ROOT, order, password};
 
@@ -75,7 +75,11 @@ type Outcome = Result<Done, AuthError>;
 /// this limit in advance, so a longer name crashes all etcd members when it is written, and again on every restart.
 const MAX_NAME_BYTES: usize = 32_768;
 
-fn check_length(name: &str) -> Result<(), AuthError> {
+/// Checks that a new name can be stored.
+///
+/// # Errors
+/// Fails if the name is too long.
+pub fn check_name_length(name: &[u8]) -> Result<(), AuthError> {
     if name.len() > MAX_NAME_BYTES { Err(AuthError::InvalidManagement) } else { Ok(()) }
 }
 
@@ -89,7 +93,7 @@ impl AuthStore {
             let message = "authentication is already enabled; ignored auth enable request";
             return Ok(Done { records: Vec::new(), note: Note { message, fields: Vec::new() } });
         }
-        let root = self.users.get(ROOT).ok_or(AuthError::RootUserNotExist)?;
+        let root = self.users.get(ROOT.as_bytes()).ok_or(AuthError::RootUserNotExist)?;
         if !root.is_root {
             return Err(AuthError::RootRoleNotExist);
         }
@@ -110,11 +114,11 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the name is empty, too long or already in use, or if the password hash cannot be decoded.
-    pub fn user_add(&mut self, request: &pb::AuthUserAddRequest, legacy: LegacyHash) -> Outcome {
+    pub fn user_add(&mut self, request: &pb::InternalUserAddRequest, legacy: LegacyHash) -> Outcome {
         if request.name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
-        check_length(&request.name)?;
+        check_name_length(&request.name)?;
         if self.users.contains_key(&request.name) {
             return Err(AuthError::UserAlreadyExists);
         }
@@ -124,12 +128,12 @@ impl AuthStore {
             false => password_hash(&request.name, &request.password, &request.hashed_password, legacy)?,
         };
         let user = User {
-            name: request.name.clone(),
+            name: Bytes::copy_from_slice(&request.name),
             password_hash,
             roles: Vec::new(),
             no_password: Some(no_password),
         };
-        let note = note("added a user", [("user-name", vec![user.name.clone()])]);
+        let note = note("added a user", [("user-name", vec![name_text(&user.name)])]);
         Ok(self.user_changed(user, note))
     }
 
@@ -137,12 +141,13 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the user does not exist, or is root while authentication is enabled.
-    pub fn user_delete(&mut self, name: &str) -> Outcome {
-        if self.enabled && name == ROOT {
+    pub fn user_delete(&mut self, name: impl AsRef<[u8]>) -> Outcome {
+        let name = name.as_ref();
+        if self.enabled && name == ROOT.as_bytes() {
             return Err(AuthError::InvalidManagement);
         }
         let account = self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        let fields = [("user-name", vec![name.to_owned()]), ("user-roles", account.user.roles.clone())];
+        let fields = [("user-name", vec![name_text(name)]), ("user-roles", texts(&account.user.roles))];
         Ok(self.changed(vec![record(Bucket::Users, name, None)], note("deleted a user", fields)))
     }
 
@@ -152,7 +157,7 @@ impl AuthStore {
     /// Fails if the user does not exist or the password hash cannot be decoded.
     pub fn user_change_password(
         &mut self,
-        request: &pb::AuthUserChangePasswordRequest,
+        request: &pb::InternalUserChangePasswordRequest,
         legacy: LegacyHash,
     ) -> Outcome {
         let mut user = self.user(&request.name).ok_or(AuthError::UserNotFound)?.clone();
@@ -160,7 +165,7 @@ impl AuthStore {
             Some(true) => Bytes::new(),
             _ => password_hash(&request.name, &request.password, &request.hashed_password, legacy)?,
         };
-        let fields = [("user-name", vec![user.name.clone()]), ("user-roles", user.roles.clone())];
+        let fields = [("user-name", vec![name_text(&user.name)]), ("user-roles", texts(&user.roles))];
         Ok(self.user_changed(user, note("changed a password of a user", fields)))
     }
 
@@ -168,25 +173,27 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the user or the role does not exist.
-    pub fn user_grant_role(&mut self, name: &str, role: &str) -> Outcome {
+    pub fn user_grant_role(&mut self, name: impl AsRef<[u8]>, role: impl AsRef<[u8]>) -> Outcome {
+        let name = name.as_ref();
+        let role = role.as_ref();
         let mut user = self.user(name).ok_or(AuthError::UserNotFound)?.clone();
-        if role != ROOT && !self.roles.contains_key(role) {
+        if role != ROOT.as_bytes() && !self.roles.contains_key(role) {
             return Err(AuthError::RoleNotFound);
         }
-        let Err(position) = user.roles.binary_search_by(|held| held.as_str().cmp(role)) else {
+        let Err(position) = user.roles.binary_search_by(|held| held[..].cmp(role)) else {
             let fields = [
-                ("user-name", vec![user.name]),
-                ("user-roles", user.roles),
-                ("duplicate-role-name", vec![role.to_owned()]),
+                ("user-name", vec![name_text(&user.name)]),
+                ("user-roles", texts(&user.roles)),
+                ("duplicate-role-name", vec![name_text(role)]),
             ];
             let note = note("ignored grant role request to a user", fields);
             return Ok(Done { records: Vec::new(), note });
         };
-        user.roles.insert(position, role.to_owned());
+        user.roles.insert(position, Bytes::copy_from_slice(role));
         let fields = [
-            ("user-name", vec![user.name.clone()]),
-            ("user-roles", user.roles.clone()),
-            ("added-role-name", vec![role.to_owned()]),
+            ("user-name", vec![name_text(&user.name)]),
+            ("user-roles", texts(&user.roles)),
+            ("added-role-name", vec![name_text(role)]),
         ];
         Ok(self.user_changed(user, note("granted a role to a user", fields)))
     }
@@ -196,8 +203,10 @@ impl AuthStore {
     /// # Errors
     /// Fails if the user does not exist or does not have the role. Also fails for the root user's root role while
     /// authentication is enabled.
-    pub fn user_revoke_role(&mut self, name: &str, role: &str) -> Outcome {
-        if self.enabled && name == ROOT && role == ROOT {
+    pub fn user_revoke_role(&mut self, name: impl AsRef<[u8]>, role: impl AsRef<[u8]>) -> Outcome {
+        let name = name.as_ref();
+        let role = role.as_ref();
+        if self.enabled && name == ROOT.as_bytes() && role == ROOT.as_bytes() {
             return Err(AuthError::InvalidManagement);
         }
         let mut user = self.user(name).ok_or(AuthError::UserNotFound)?.clone();
@@ -207,10 +216,10 @@ impl AuthStore {
             return Err(AuthError::RoleNotGranted);
         }
         let fields = [
-            ("user-name", vec![user.name.clone()]),
-            ("old-user-roles", old_roles),
-            ("new-user-roles", user.roles.clone()),
-            ("revoked-role-name", vec![role.to_owned()]),
+            ("user-name", vec![name_text(&user.name)]),
+            ("old-user-roles", texts(&old_roles)),
+            ("new-user-roles", texts(&user.roles)),
+            ("revoked-role-name", vec![name_text(role)]),
         ];
         Ok(self.user_changed(user, note("revoked a role from a user", fields)))
     }
@@ -219,16 +228,17 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the name is empty, too long or already in use.
-    pub fn role_add(&mut self, name: &str) -> Outcome {
+    pub fn role_add(&mut self, name: impl AsRef<[u8]>) -> Outcome {
+        let name = name.as_ref();
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
-        check_length(name)?;
+        check_name_length(name)?;
         if self.roles.contains_key(name) {
             return Err(AuthError::RoleAlreadyExists);
         }
-        let role = Role { name: name.to_owned(), permissions: Vec::new() };
-        let fields = [("role-name", vec![name.to_owned()])];
+        let role = Role { name: Bytes::copy_from_slice(name), permissions: Vec::new() };
+        let fields = [("role-name", vec![name_text(name)])];
         Ok(self.role_changed(role, note("created a role", fields)))
     }
 
@@ -236,8 +246,9 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the role does not exist, or is root while authentication is enabled.
-    pub fn role_delete(&mut self, name: &str) -> Outcome {
-        if self.enabled && name == ROOT {
+    pub fn role_delete(&mut self, name: impl AsRef<[u8]>) -> Outcome {
+        let name = name.as_ref();
+        if self.enabled && name == ROOT.as_bytes() {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
@@ -247,21 +258,21 @@ impl AuthStore {
             records.push(record(Bucket::Users, &user.name, Some(user.encode())));
             self.set_user(user);
         }
-        Ok(self.changed(records, note("deleted a role", [("role-name", vec![name.to_owned()])])))
+        Ok(self.changed(records, note("deleted a role", [("role-name", vec![name_text(name)])])))
     }
 
     /// Grants a permission to a role, or changes the type of its existing permission for the same range.
     ///
     /// # Errors
     /// Fails if the request has no permission, the range is invalid, or the role does not exist.
-    pub fn role_grant_permission(&mut self, request: pb::AuthRoleGrantPermissionRequest) -> Outcome {
+    pub fn role_grant_permission(&mut self, request: pb::InternalRoleGrantPermissionRequest) -> Outcome {
         let granted = Permission::from_proto(request.perm.ok_or(AuthError::PermissionNotGiven)?);
         if !is_range(&granted.key, &granted.range_end) {
             return Err(AuthError::InvalidManagement);
         }
         let mut role = self.role(&request.name).ok_or(AuthError::RoleNotFound)?.clone();
         let fields = [
-            ("user-name", vec![request.name]),
+            ("user-name", vec![name_text(&request.name)]),
             ("permission-name", vec![granted.kind_name()]),
             ("key", vec![String::from_utf8_lossy(&granted.key).into_owned()]),
             ("range-end", vec![String::from_utf8_lossy(&granted.range_end).into_owned()]),
@@ -285,7 +296,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// Fails if the role does not exist or has no such permission.
-    pub fn role_revoke_permission(&mut self, request: &pb::AuthRoleRevokePermissionRequest) -> Outcome {
+    pub fn role_revoke_permission(&mut self, request: &pb::InternalRoleRevokePermissionRequest) -> Outcome {
         let mut role = self.role(&request.role).ok_or(AuthError::RoleNotFound)?.clone();
         let before = role.permissions.len();
         role.permissions.retain(|held| held.key != request.key || held.range_end != request.range_end);
@@ -293,7 +304,7 @@ impl AuthStore {
             return Err(AuthError::PermissionNotGranted);
         }
         let fields = [
-            ("role-name", vec![request.role.clone()]),
+            ("role-name", vec![name_text(&request.role)]),
             ("key", vec![String::from_utf8_lossy(&request.key).into_owned()]),
             ("range-end", vec![String::from_utf8_lossy(&request.range_end).into_owned()]),
         ];
@@ -340,7 +351,7 @@ impl AuthStore {
         }
     }
 
-    fn holders(&self, role: &str) -> Vec<User> {
+    fn holders(&self, role: &[u8]) -> Vec<User> {
         self.users().filter(|user| user.roles.iter().any(|held| held == role)).cloned().collect()
     }
 }
@@ -350,15 +361,19 @@ fn enabled_record(enabled: bool) -> Record {
     Record { bucket: Bucket::Auth, key, value: Some(encode_enabled(enabled)) }
 }
 
-fn record(bucket: Bucket, name: &str, value: Option<Bytes>) -> Record {
-    Record { bucket, key: Bytes::copy_from_slice(name.as_bytes()), value }
+fn record(bucket: Bucket, name: &[u8], value: Option<Bytes>) -> Record {
+    Record { bucket, key: Bytes::copy_from_slice(name), value }
+}
+
+fn texts(names: &[Bytes]) -> Vec<String> {
+    names.iter().map(name_text).collect()
 }
 
 fn note<const N: usize>(message: &'static str, fields: [(&'static str, Vec<String>); N]) -> Note {
     Note { message, fields: fields.into() }
 }
 
-fn password_hash(name: &str, clear: &str, hashed: &str, legacy: LegacyHash) -> Result<Bytes, AuthError> {
+fn password_hash(name: &[u8], clear: &[u8], hashed: &str, legacy: LegacyHash) -> Result<Bytes, AuthError> {
     if clear.is_empty() || !hashed.is_empty() {
         return password::from_wire(hashed).ok_or(AuthError::NoPasswordUser);
     }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::DecodeError;
 
 use crate::ranges::RangeSet;
-use crate::record::{AuthKeyError, RecordError, Role, User, decode_enabled, decode_revision};
+use crate::record::{AuthKeyError, Role, User, decode_enabled, decode_revision};
 use crate::{ENABLED_KEY, REVISION_KEY, ROOT};
 
 /// The users, the roles, the enabled flag and the auth revision. The methods that change them are in [`crate::rules`].
@@ -17,8 +18,8 @@ use crate::{ENABLED_KEY, REVISION_KEY, ROOT};
 pub struct AuthStore {
     pub(crate) enabled: bool,
     pub(crate) revision: u64,
-    pub(crate) users: BTreeMap<String, Arc<Account>>,
-    pub(crate) roles: BTreeMap<String, Arc<Role>>,
+    pub(crate) users: BTreeMap<Bytes, Arc<Account>>,
+    pub(crate) roles: BTreeMap<Bytes, Arc<Role>>,
 }
 
 /// A user and the combined permissions of the user's roles. The permissions are recomputed whenever one of those roles
@@ -46,7 +47,7 @@ pub enum LoadError {
         key: String,
         /// The decoding error.
         #[source]
-        source: RecordError,
+        source: DecodeError,
     },
 }
 
@@ -102,8 +103,8 @@ impl AuthStore {
     }
 
     /// Returns the user with this name.
-    pub fn user(&self, name: &str) -> Option<&User> {
-        self.users.get(name).map(|account| &account.user)
+    pub fn user(&self, name: impl AsRef<[u8]>) -> Option<&User> {
+        self.users.get(name.as_ref()).map(|account| &account.user)
     }
 
     /// Returns all roles, sorted by name.
@@ -112,15 +113,15 @@ impl AuthStore {
     }
 
     /// Returns the role with this name.
-    pub fn role(&self, name: &str) -> Option<&Role> {
-        self.roles.get(name).map(Arc::as_ref)
+    pub fn role(&self, name: impl AsRef<[u8]>) -> Option<&Role> {
+        self.roles.get(name.as_ref()).map(Arc::as_ref)
     }
 }
 
 fn load_records<T>(
     bucket: &'static str,
     records: impl IntoIterator<Item = (Bytes, Bytes)>,
-    decode: impl Fn(Bytes) -> Result<T, RecordError>,
+    decode: impl Fn(Bytes) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, LoadError> {
     let load = |(key, value): (Bytes, Bytes)| {
         decode(value).map_err(|source| {

@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalAuthenticateRequest, InternalRaftRequest};
 use types::{Entry, EntryKind};
@@ -34,7 +35,7 @@ pub fn redacted(entry: &Entry) -> Cow<'_, Entry> {
     };
     let mut with_token = |token: String| {
         if let Some(login) = &mut request.authenticate {
-            (login.simple_token, login.password) = (token, String::new());
+            (login.simple_token, login.password) = (token, Bytes::new());
         }
         Entry { data: request.encode_to_vec().into(), ..entry.clone() }
     };

@@ -194,7 +194,7 @@ fn publisher(entry: &Entry) -> Option<Releases> {
         return None;
     }
 
-    match membership::decode_entry(entry.data.clone()) {
+    match membership::decode_outline(&entry.data) {
         Ok(Some(request)) if request.cluster_member_attr_set.is_some() => {
             Some(if is_from_upstream(&entry.data) { Releases::Upstream } else { Releases::Upgraded })
         }

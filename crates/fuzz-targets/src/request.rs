@@ -155,13 +155,16 @@ fn entry(bytes: &[u8]) {
             let _ = apply::range::query(range, CompatVersion::V3_7);
         }
     }
-    if let Ok(Some(request)) = membership::decode_entry(bytes) {
+    membership::with_request(&bytes, |decoded| {
+        let Ok(Some(request)) = decoded else { return };
         let encoded = request.encode_to_vec();
         // A request without any known field encodes to zero bytes. That looks like the empty entry at the start of a
         // term, which decodes to `None`.
         let expected = (!encoded.is_empty()).then_some(request);
-        assert_eq!(membership::decode_entry(encoded.into()).ok(), Some(expected), "round trip");
-    }
+        membership::with_request(&encoded.into(), |again| {
+            assert_eq!(again.ok(), Some(expected), "round trip")
+        });
+    });
 }
 
 /// One request of each kind that is passed to a service, and a few others.

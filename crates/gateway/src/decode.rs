@@ -23,8 +23,7 @@ use crate::text::{Cursor, Token, TokenKind};
 
 pub use crate::text::DecodeError;
 
-/// The maximum nesting depth of messages. It rejects no usable request, because the protobuf decoder that later parses
-/// the result has a lower limit of 100.
+/// The maximum nesting depth of messages. It rejects no usable request, because the services have a lower limit.
 const MAX_DEPTH: usize = 200;
 
 pub(crate) const STANDARD: GeneralPurpose = engine(&alphabet::STANDARD, DecodePaddingMode::RequireCanonical);

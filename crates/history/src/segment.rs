@@ -317,11 +317,12 @@ impl Reader<'_> {
             return Ok(());
         }
 
-        let request = membership::decode_entry(applied.data.clone()).ok().flatten().unwrap_or_default();
+        let request = membership::decode_outline(&applied.data).ok().flatten().unwrap_or_default();
         let cause = Cause::of(&request);
         // The leader revokes an expired lease in the name of root.
         let is_known = |user: &String| !(user.is_empty() || (cause == Cause::Lease && user == "root"));
-        let user = request.header.map(|header| header.username).filter(is_known);
+        let user = request.header.map(|header| String::from_utf8_lossy(&header.username).into_owned());
+        let user = user.filter(is_known);
         let entry =
             Entry { when, has_request: true, user, ..Entry::new(Revisions::only(events.main), cause, edits) };
         self.add(recording, entry, &store.backend().view())

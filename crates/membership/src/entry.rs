@@ -7,14 +7,19 @@
 //!
 //! Legacy entries are translated to the equivalent request of later versions, so no other code needs to handle them.
 //!
+//! Every request that a member of etcd can propose must be readable, because a member cannot skip an entry. prost decodes
+//! the usual ones, and [`lenient`] the others. A transaction of etcd can be nested so deeply that even dropping it would
+//! overflow a thread's stack, so [`with_request`] lends it to a closure that runs on a large enough one.
+//!
 //! **Source**: etcd `server/etcdserver/{server,apply_v2}.go` of 3.5 and 3.6.
 
+mod lenient;
 mod payload;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
-use proto::etcdserverpb::InternalRaftRequest;
 use proto::etcdserverpb::legacy::Request;
+use proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use proto::membershippb::{
     Attributes as ProtoAttributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest,
 };
@@ -23,6 +28,14 @@ use types::{MemberId, Version};
 use crate::json::JsonError;
 use crate::member::Attributes;
 pub use payload::Payload;
+
+/// How many levels of transactions a client may nest in a transaction. prost cannot decode the entry of a deeper one, so it
+/// would stop a member of retcd 0.9.0.
+pub const MAX_NESTED_LEVELS: usize = 48;
+
+/// The stack that the closure of [`with_request`] may use for each level of nested transactions, and besides them.
+const STACK_BYTES_PER_LEVEL: usize = 8 << 10;
+const BASE_STACK_BYTES: usize = 2 << 20;
 
 /// A Raft entry cannot be interpreted by this release.
 #[derive(Debug, thiserror::Error)]
@@ -50,16 +63,51 @@ pub enum EntryError {
     },
 }
 
-/// Decodes the data of a normal entry. Returns `None` if there is nothing to apply: the entry is empty (as the first
-/// entry of each term is), or it is a v2 `SYNC` or `QGET`, which concern only v2 keys.
-pub fn decode_entry(data: Bytes) -> Result<Option<InternalRaftRequest>, EntryError> {
+/// The request in a normal entry. It is `None` if there is nothing to apply: the entry is empty (as the first entry of each
+/// term is), or it is a v2 `SYNC` or `QGET`, which concern only v2 keys.
+pub type Decoded = Result<Option<InternalRaftRequest>, EntryError>;
+
+/// Decodes the data of a normal entry, and passes the result to `read`.
+///
+/// `read` may recurse over nested transactions. It must not return them, because its caller's stack may be too small.
+pub fn with_request<T>(data: &Bytes, read: impl FnOnce(Decoded) -> T) -> T {
+    let strict_error = match decode_strictly(data) {
+        Ok(decoded) => return read(decoded),
+        Err(error) => error,
+    };
+    let undecodable = |_| EntryError::Undecodable { len: data.len(), source: strict_error.clone() };
+
+    let (request, txn) = match lenient::split(data) {
+        Ok(lenient::Parts { request, txn: Some(txn) }) => (request, txn),
+        other => return read(other.map(|parts| Some(parts.request)).map_err(undecodable)),
+    };
+    let levels = match lenient::nested_levels(txn) {
+        Ok(levels) => levels,
+        Err(malformed) => return read(Err(undecodable(malformed))),
+    };
+
+    stacker::grow(BASE_STACK_BYTES + levels * STACK_BYTES_PER_LEVEL, || {
+        let txn = lenient::txn(txn).map_err(undecodable);
+        read(txn.map(|txn| Some(InternalRaftRequest { txn: Some(txn), ..request })))
+    })
+}
+
+/// Like [`with_request`], for a caller that does not look into transactions. A transaction is returned as an empty one.
+pub fn decode_outline(data: &Bytes) -> Decoded {
+    with_request(data, |decoded| {
+        let Some(request) = decoded? else { return Ok(None) };
+        Ok(Some(InternalRaftRequest { txn: request.txn.map(|_| TxnRequest::default()), ..request }))
+    })
+}
+
+/// Fails if the entry is damaged, or if only [`lenient`] can read it.
+fn decode_strictly(data: &Bytes) -> Result<Decoded, prost::DecodeError> {
     if data.is_empty() {
-        return Ok(None);
+        return Ok(Ok(None));
     }
-    match read(&data) {
-        Ok(Form::Current(request)) => Ok(Some(request)),
-        Ok(Form::V2(request)) => translate(request),
-        Err(source) => Err(EntryError::Undecodable { len: data.len(), source }),
+    match read(data)? {
+        Form::Current(request) => Ok(Ok(Some(request))),
+        Form::V2(request) => Ok(translate(request)),
     }
 }
 
@@ -147,7 +195,7 @@ fn wrapped_v2_request(mut data: Bytes) -> Option<Request> {
     None
 }
 
-fn translate(v2: Request) -> Result<Option<InternalRaftRequest>, EntryError> {
+fn translate(v2: Request) -> Decoded {
     let method = v2.method.unwrap_or_default();
     let path = v2.path.unwrap_or_default();
     let value = v2.val.unwrap_or_default();
@@ -185,8 +233,8 @@ mod tests {
     const ATTRIBUTES: &[u8] = b"\x08\x81\xdc\xca\x92\xd1\xbf\xa8\x90@\x12\x03PUT\x1a&/0/members/f1805392ad554020/attributes\"6{\"name\":\"fx1\",\"clientURLs\":[\"http://127.0.0.1:22379\"]}(\x002\x008\x00H\x00P\x00X\x00`\x00h\x00p\x00x\x00\x80\x01\x00";
     const VERSION: &[u8] = b"\x08\x82\xdc\xca\x92\xd1\xbf\xa8\x90@\x12\x03PUT\x1a\n/0/version\"\x053.5.0(\x002\x008\x00H\x00P\x00X\x00`\x00h\x00p\x00x\x00\x80\x01\x00";
 
-    fn decode(data: &[u8]) -> Result<Option<InternalRaftRequest>, EntryError> {
-        decode_entry(Bytes::copy_from_slice(data))
+    fn decode(data: &[u8]) -> Decoded {
+        with_request(&Bytes::copy_from_slice(data), |decoded| decoded)
     }
 
     fn v2(method: &str, path: &str, val: &str) -> Vec<u8> {

@@ -16,7 +16,7 @@ use types::{ClusterId, ConfState, Entry, EntryKind, MemberId, Snapshot, Version}
 
 use crate::change::{ConfChange, MalformedChange};
 use crate::cluster::{BucketWrite, Cluster};
-use crate::entry::{EntryError, decode_entry};
+use crate::entry::{EntryError, decode_outline};
 use crate::member::Attributes;
 use crate::v2store::{V2StoreError, read_v2_store};
 
@@ -168,7 +168,7 @@ impl Cluster {
     }
 
     fn replay_request(&mut self, entry: &Entry) -> Result<(), HistoryError> {
-        let request = match decode_entry(entry.data.clone()) {
+        let request = match decode_outline(&entry.data) {
             Ok(Some(request)) => request,
             // Skip entries that only affect user keys in the v2 store.
             Ok(None) | Err(EntryError::V2Request { .. }) => return Ok(()),

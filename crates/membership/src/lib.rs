@@ -33,7 +33,10 @@ mod version;
 pub use bootstrap::{BootstrapError, InitialCluster, JoinError, UrlError, UrlsDiffer, parse_urls, same_text};
 pub use change::{ChangeError, ConfChange, MalformedChange};
 pub use cluster::{Bucket, BucketWrite, Cluster, LoadError};
-pub use entry::{EntryError, Payload, decode_entry, publication, version_change};
+pub use entry::{
+    Decoded, EntryError, MAX_NESTED_LEVELS, Payload, decode_outline, publication, version_change,
+    with_request,
+};
 pub use history::HistoryError;
 pub use id::{cluster_id, member_id};
 pub use json::JsonError;

@@ -67,4 +67,5 @@ pub mod reflection {
     include!("generated/grpc.reflection.v1.rs");
 }
 
+mod auth_entries;
 mod operations;

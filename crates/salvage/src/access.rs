@@ -126,12 +126,12 @@ fn may_have_been_enabled(evidence: &Evidence, store: &AuthStore) -> bool {
 /// Enables authentication, and creates whatever is missing of the root user and role. A new root user has no password.
 fn lock(store: &AuthStore, backend: &Backend) -> Result<(), Error> {
     let new_root =
-        || auth::User { name: auth::ROOT.to_owned(), no_password: Some(true), ..auth::User::default() };
+        || auth::User { name: auth::ROOT.into(), no_password: Some(true), ..auth::User::default() };
     let mut root = store.user(auth::ROOT).cloned().unwrap_or_else(new_root);
-    root.roles.push(auth::ROOT.to_owned());
+    root.roles.push(auth::ROOT.into());
     root.roles.sort();
     root.roles.dedup();
-    let role = auth::Role { name: auth::ROOT.to_owned(), permissions: Vec::new() };
+    let role = auth::Role { name: auth::ROOT.into(), permissions: Vec::new() };
     let changes = vec![
         Change::put(BucketId::AuthUsers, auth::ROOT, root.encode()),
         Change::put(BucketId::AuthRoles, auth::ROOT, store.role(auth::ROOT).unwrap_or(&role).encode()),

@@ -298,8 +298,8 @@ fn is_valid(bucket: BucketId, key: &[u8], value: &[u8]) -> bool {
         (BucketId::Auth, schema::AUTH_ENABLED) => matches!(value, [0 | 1]),
         (BucketId::Auth, schema::AUTH_REVISION) => value.len() == 8 && value[0] == 0,
         (BucketId::Auth, _) => false,
-        (BucketId::AuthUsers, _) => auth::User::decode(owned()).is_ok_and(|user| user.name.as_bytes() == key),
-        (BucketId::AuthRoles, _) => auth::Role::decode(owned()).is_ok_and(|role| role.name.as_bytes() == key),
+        (BucketId::AuthUsers, _) => auth::User::decode(owned()).is_ok_and(|user| user.name == key),
+        (BucketId::AuthRoles, _) => auth::Role::decode(owned()).is_ok_and(|role| role.name == key),
         (BucketId::Lease, _) => lease::decode_record(key, value).is_ok_and(|lease| {
             let ttls = [lease.ttl_seconds, lease.remaining_ttl_seconds];
             lease::record_key(lease.id) == key

@@ -134,7 +134,7 @@ fn uncommitted_entries(evidence: &Evidence, report: &mut Report) -> Result<(), c
     let committed = log.commit.max(database.applied());
     let mut uncommitted = Vec::new();
     for index in log.indexes().filter(|index| *index > committed) {
-        if requests::request(&log.entry(index)?).is_some() {
+        if requests::with_request(&log.entry(index)?, |_| ()).is_some() {
             uncommitted.push(index);
         }
     }

@@ -87,7 +87,7 @@ impl Output<'_> {
         let mut pending_bytes = 0;
         for index in indexes {
             let entry = log.entry(index)?;
-            if requests::request(&entry).is_some() {
+            if requests::with_request(&entry, |_| ()).is_some() {
                 pending_bytes += entry.data.len();
                 // The entries are renumbered, because some are left out. The new cluster starts its own log anyway.
                 let entry =
@@ -182,12 +182,15 @@ impl Output<'_> {
                 record.slice_ref(mvcc::record::parse(&record).map_err(|_| Error::Unstable)?.value)
             }
             Place::Entry(index) => {
-                let request = requests::request(&self.evidence.log.entry(index)?).ok_or(Error::Unstable)?;
-                let operations = requests::operations(&request);
-                let mut puts = requests::puts(&operations).into_iter();
-                let found = puts
-                    .find(|found| found.key == key && requests::put_fingerprint(found) == put.fingerprint);
-                found.ok_or(Error::Unstable)?.value.clone()
+                let value = requests::with_request(&self.evidence.log.entry(index)?, |request| {
+                    let operations = requests::operations(request);
+                    let mut puts = requests::puts(&operations).into_iter();
+                    let found = puts.find(|found| {
+                        found.key == key && requests::put_fingerprint(found) == put.fingerprint
+                    });
+                    found.map(|found| found.value.clone())
+                });
+                value.flatten().ok_or(Error::Unstable)?
             }
         };
 

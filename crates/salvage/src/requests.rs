@@ -23,13 +23,13 @@ use crate::records::fingerprint;
 /// A client can send any revision. No cluster reaches this one, so it and higher ones are ignored.
 const IMPLAUSIBLE_REVISION: i64 = 1 << 48;
 
-/// Returns the request of an entry, or `None` if it has none that concerns v3 data.
-pub fn request(entry: &Entry) -> Option<InternalRaftRequest> {
+/// Passes the request of an entry to `read`. Returns `None` if the entry has none that concerns v3 data.
+pub fn with_request<T>(entry: &Entry, read: impl FnOnce(&InternalRaftRequest) -> T) -> Option<T> {
     if entry.kind != EntryKind::Normal {
         return None;
     }
     // `Survey::new` has already treated an undecodable entry as missing.
-    membership::decode_entry(entry.data.clone()).ok().flatten()
+    membership::with_request(&entry.data, |decoded| decoded.ok()?.as_ref().map(read))
 }
 
 /// Returns the operations of a put, delete or transaction, as a transaction would hold them.
@@ -149,11 +149,11 @@ impl Survey {
                 survey.add_conf_change(&entry);
                 continue;
             }
-            match membership::decode_entry(entry.data) {
+            membership::with_request(&entry.data, |decoded| match decoded {
                 Ok(Some(request)) => survey.add(index, &request),
                 Err(EntryError::Undecodable { .. }) => log.forget(index),
                 Ok(None) | Err(_) => {}
-            }
+            });
         }
         Ok(survey)
     }

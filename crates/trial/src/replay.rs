@@ -165,7 +165,7 @@ fn request_type(entry: &Entry) -> Result<&'static str, Error> {
         return Ok("ConfChange");
     }
 
-    match membership::decode_entry(entry.data.clone()) {
+    match membership::decode_outline(&entry.data) {
         Ok(Some(request)) => Ok(RequestKind::of(&request).name()),
         Ok(None) => Ok("Empty"),
         // A snapshot has no v2 keys, so the comparison would not notice this.

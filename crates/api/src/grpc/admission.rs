@@ -12,15 +12,18 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
-use super::bounds::{Hold, Kind};
-use super::budget::{Budget, Permit, SMALL_REQUEST_BYTES, SMALL_RESPONSE_BYTES, Transfer};
+use super::bounds::{Bounds, Hold, Kind};
+use super::budget::{Budget, Permit, REQUEST_COPIES, SMALL_REQUEST_BYTES, SMALL_RESPONSE_BYTES, Transfer};
 use super::message::{MessageReader, Pieces, guarded};
 use super::pace::Pace;
 use super::shared::Shared;
-use super::status::Status;
+use super::status::{Code, Status};
 
 /// A connection may have this many unread responses of medium size, whatever other connections hold.
 const FREE_UNREAD_RESPONSES: usize = 8;
+
+/// A decoded request may take the memory limit divided by this.
+const DECODED_DIVISOR: usize = 3;
 
 /// Like [`MessageReader::next`] for the first message. Stores the permit, if the message needs one, in `permit`.
 pub(super) async fn read(
@@ -71,6 +74,25 @@ async fn read_large(
             Err(status) => return Some(Err(status)),
         }
     }
+}
+
+/// Replaces the permit of a request of `len` bytes by one that also covers its decoded form.
+pub(super) async fn admit_decoded(
+    shared: &Shared,
+    len: usize,
+    decoded_bytes: usize,
+    permit: &mut Option<Permit>,
+) -> Result<(), Status> {
+    let Some(budget) = &shared.budget else { return Ok(()) };
+
+    // The budget admits one message of any size, so it cannot protect the limit from this one.
+    let exceeds_limit = |bounds: &Arc<Bounds>| decoded_bytes > bounds.limit_bytes() / DECODED_DIVISOR;
+    if !budget.is_soft() && shared.bounds.as_ref().is_some_and(exceeds_limit) {
+        return Err(budget.refuse(Code::InvalidArgument, "etcdserver: request is too large"));
+    }
+
+    *permit = Some(budget.take(Transfer::Decoded, len * REQUEST_COPIES + decoded_bytes).await);
+    Ok(())
 }
 
 /// Charges a response that was built without a permit. Returns the pace at which the client must read a large one.

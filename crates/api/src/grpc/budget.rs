@@ -26,12 +26,14 @@ use super::status::{Code, Status};
 
 /// A request of at most this size needs no permit.
 pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
+/// A request that takes at most this much once it is decoded needs no permit for that.
+pub(super) const SMALL_DECODED_BYTES: usize = REQUEST_COPIES * SMALL_REQUEST_BYTES;
 /// A response of at most this size needs no permit.
 pub(crate) const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 /// How much of a request a client can send before the request is admitted.
 pub(super) const WINDOW_BYTES: usize = 64 << 10;
 /// A write is in memory as a request, a Raft entry, a WAL record, a database record and a database page.
-const REQUEST_COPIES: usize = 5;
+pub(super) const REQUEST_COPIES: usize = 5;
 /// The most that the waiting requests of one queue may have sent. All queues together must stay below the limit on a
 /// connection's unread data, or the waiting requests could block all other streams of their connection.
 const MAX_WAITING_BYTES: usize = 40 << 20;
@@ -50,6 +52,8 @@ const SHORTAGE: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Transfer {
     Request,
+    /// A request that takes far more memory than its size once it is decoded.
+    Decoded,
     Response,
     Events,
     /// Events for a [`Reader::New`].

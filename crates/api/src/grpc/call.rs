@@ -29,7 +29,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::admission;
 use super::answering::{Answering, BoxedEnding, Ending, Running};
 use super::bounds::{Hold, Kind};
-use super::budget::Permit;
+use super::budget::{Permit, SMALL_DECODED_BYTES};
 use super::half_closed::ClientEof;
 use super::handle::ConnectionHandle;
 use super::inner::InnerCall;
@@ -159,14 +159,16 @@ impl Call {
     }
 
     /// Like [`Call::unary`], but saves three allocations per call. Each use compiles the call path again.
-    pub(crate) fn unary_unboxed<Req, Res, H>(self, method: MethodId, handler: H)
+    ///
+    /// `measure` may refuse the request before it is decoded. Otherwise it returns the memory that decoding will take.
+    pub(crate) fn unary_unboxed<Req, Res, H>(self, method: MethodId, measure: impl Measure, handler: H)
     where
         Req: Message + Default + 'static,
         Res: Ending + 'static,
         H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
     {
         let start = move |message, context| Ok(handler(decode(message)?, context));
-        begin(self.run_unary(method, OnCancel::KeepRunning, start));
+        begin(self.run_unary(method, OnCancel::KeepRunning, measure, start));
     }
 
     pub(crate) fn client_eof(&self) -> ClientEof {
@@ -184,7 +186,11 @@ impl Call {
     }
 
     fn begin_boxed(self, method: MethodId, on_cancel: OnCancel, handler: UnaryHandler) {
-        begin(self.run_unary(method, on_cancel, move |message, context| Ok(handler(message, context))));
+        begin(
+            self.run_unary(method, on_cancel, unmeasured, move |message, context| {
+                Ok(handler(message, context))
+            }),
+        );
     }
 
     /// Reads the request, runs the future that `start` makes of it, and responds.
@@ -192,6 +198,7 @@ impl Call {
         self,
         method: MethodId,
         on_cancel: OnCancel,
+        measure: impl Measure,
         start: impl FnOnce(Bytes, CallContext) -> Result<F, Status>,
     ) where
         Res: Ending,
@@ -228,6 +235,18 @@ impl Call {
                 running.metrics().received(method);
                 running.metrics().bytes_received(message.len());
                 top::note_received(message.len());
+
+                let decoded_bytes = measure(&message)?;
+                if decoded_bytes > SMALL_DECODED_BYTES {
+                    Box::pin(admission::admit_decoded(
+                        &running.shared,
+                        message.len(),
+                        decoded_bytes,
+                        &mut permit,
+                    ))
+                    .await?;
+                }
+
                 if let Some(observed) = &observed {
                     observed.keep(&message);
                 }
@@ -345,6 +364,16 @@ impl Call {
             running.end(responses.finish(outcome));
         });
     }
+}
+
+/// Returns the memory that an encoded request will take once it is decoded, apart from its keys and values.
+pub(crate) trait Measure: FnOnce(&[u8]) -> Result<usize, Status> + 'static {}
+
+impl<F: FnOnce(&[u8]) -> Result<usize, Status> + 'static> Measure for F {}
+
+/// The [`Measure`] of a request that takes no more memory than its size suggests.
+pub(crate) fn unmeasured(_: &[u8]) -> Result<usize, Status> {
+    Ok(0)
 }
 
 fn box_unary<Req, Res, H>(handler: H) -> UnaryHandler

@@ -361,8 +361,12 @@ fn gunzip(compressed: &[u8], max_bytes: usize) -> Result<Bytes, Status> {
 
 /// Decodes a request.
 pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message)
-        .map_err(|error| Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
+    M::decode(message).map_err(unmarshalling_failed)
+}
+
+/// Returns the status for a request that is not a valid protobuf message.
+pub(crate) fn unmarshalling_failed(error: impl std::fmt::Display) -> Status {
+    Status::new(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
 }
 
 /// Converts a stream error to the status that the handler sees. A reset by the client always means cancellation,

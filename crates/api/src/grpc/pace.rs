@@ -90,7 +90,7 @@ impl Pace {
 
     fn give_up(&self) -> Status {
         let text = match self.transfer {
-            Transfer::Request => {
+            Transfer::Request | Transfer::Decoded => {
                 "the client sent its request too slowly while other requests waited for memory"
             }
             Transfer::Response

@@ -235,7 +235,7 @@ pub async fn propose_users<M: Member>(
         "remote-addr" = remote,
         "recovery mode: a local caller without credentials acts as this user"
     );
-    request.header = Some(pb::RequestHeader { id: 0, username, auth_revision: revision });
+    request.header = Some(pb::RequestHeader { id: 0, username: username.into(), auth_revision: revision });
     member.propose(request).await
 }
 
@@ -258,7 +258,8 @@ pub async fn sign<M: Member>(
         return Ok(with_certificate_name(member, context, request));
     }
     if let Some(Identity { username, revision }) = Box::pin(identity(member, context)).await? {
-        request.header = Some(pb::RequestHeader { id: 0, username, auth_revision: revision });
+        request.header =
+            Some(pb::RequestHeader { id: 0, username: username.into(), auth_revision: revision });
     }
     Ok(request)
 }
@@ -272,7 +273,8 @@ fn with_certificate_name<M: Member>(
 ) -> pb::InternalRaftRequest {
     if let Some(name) = certificate_user(member, context) {
         let (username, revision) = (name.to_owned(), member.shared().auth().revision());
-        request.header = Some(pb::RequestHeader { id: 0, username, auth_revision: revision });
+        request.header =
+            Some(pb::RequestHeader { id: 0, username: username.into(), auth_revision: revision });
     }
     request
 }

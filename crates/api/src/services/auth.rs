@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use ::auth::{AuthError, Identity, password, tokens};
+use ::auth::{AuthError, Identity, check_name_length, password, tokens};
 use apply::Reply;
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -106,8 +106,8 @@ logged! {
     /// Handles `Auth.UserRevokeRole`.
     user_revoke_role: AuthUserRevokeRoleRequest as auth_user_revoke_role
         => AuthChange AuthUserRevokeRoleResponse;
-    /// Handles `Auth.RoleAdd`.
-    role_add: AuthRoleAddRequest as auth_role_add => AuthChange AuthRoleAddResponse;
+    /// Proposes an `Auth.RoleAdd` request whose name is checked.
+    log_role_add: AuthRoleAddRequest as auth_role_add => AuthChange AuthRoleAddResponse;
     /// Handles `Auth.RoleGet`.
     role_get: AuthRoleGetRequest as auth_role_get => AuthRole AuthRoleGetResponse;
     /// Handles `Auth.RoleList`.
@@ -129,11 +129,23 @@ pub async fn user_add<M: Member>(
     mut request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, Error> {
     access::administrate_users(member, context).await?;
+    check_name_length(request.name.as_bytes())?;
+
     if !request.options.as_ref().is_some_and(|options| options.no_password) {
         let password = std::mem::take(&mut request.password);
         request.hashed_password = password::to_wire(&member.passwords().hash(&request.name, password).await?);
     }
     log_user_add(member, context, request).await
+}
+
+/// Handles `Auth.RoleAdd`. A name that is too long is not proposed, because it would stop every member of etcd.
+pub async fn role_add<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::AuthRoleAddRequest,
+) -> Result<pb::AuthRoleAddResponse, Error> {
+    check_name_length(request.name.as_bytes())?;
+    log_role_add(member, context, request).await
 }
 
 /// Handles `Auth.UserChangePassword`. The request may contain a hash instead of a password.
@@ -167,8 +179,8 @@ pub async fn authenticate<M: Member>(
     loop {
         let checked_hash = check_password(member, context, &request).await?;
         let login = pb::InternalAuthenticateRequest {
-            name: request.name.clone(),
-            password: String::new(),
+            name: request.name.clone().into(),
+            password: Bytes::new(),
             simple_token: match auth.tokens {
                 ::auth::Tokens::Simple(_) => tokens::prefix(draw),
                 _ => String::new(),

@@ -18,12 +18,12 @@ use super::kv::Begun;
 use super::methods::{METHODS, id, path};
 use super::{
     auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, quarantine,
-    reflection, reserving, state, top, watch,
+    reflection, reserving, state, top, txn_size, watch,
 };
 use crate::error::Error;
 use crate::grpc::{
-    Answer, Answering, Bounds, Budget, Call, CallContext, Caller, ClientEof, Eventually, HttpBody, MethodId,
-    MethodInfo, Permit, Reply, Requests, Reserved, Responses, Service, Stages, Status,
+    Answer, Answering, Bounds, Budget, Call, CallContext, Caller, ClientEof, Eventually, HttpBody, Measure,
+    MethodId, MethodInfo, Permit, Reply, Requests, Reserved, Responses, Service, Stages, Status, unmeasured,
 };
 use crate::http::HttpSide;
 use crate::json;
@@ -180,6 +180,7 @@ impl<M: Member> EtcdService<M> {
         self: &Rc<Self>,
         call: Call,
         id: MethodId,
+        measure: impl Measure,
         is_serializable: fn(&Req) -> bool,
         begin: B,
         respond: fn(&M, apply::Reply) -> Result<Res, Error>,
@@ -190,7 +191,7 @@ impl<M: Member> EtcdService<M> {
     {
         let this = self.clone();
         let redirect = Redirect::of(&*self.member, &call);
-        call.unary_unboxed(id, async move |request: Req, context: CallContext| {
+        call.unary_unboxed(id, measure, async move |request: Req, context: CallContext| {
             let member = &*this.member;
             if let Some(redirect) = redirect
                 && !is_serializable(&request)
@@ -395,17 +396,24 @@ impl<M: Member> Service for EtcdService<M> {
         }
 
         match call.path() {
-            path::PUT => self.write(call, id::PUT, |_| false, kv::begin_put, kv::put_response),
+            path::PUT => self.write(call, id::PUT, unmeasured, |_| false, kv::begin_put, kv::put_response),
             path::RANGE => {
                 let on_learner = |request: &pb::RangeRequest| request.serializable;
                 let handler = self.admitted(&call, on_learner, kv::begin_range);
-                call.unary_unboxed(id::RANGE, handler);
+                call.unary_unboxed(id::RANGE, unmeasured, handler);
             }
             path::TXN => {
                 let is_serializable = |txn: &_| apply::is_read_only(txn) && apply::is_serializable(txn);
-                self.write(call, id::TXN, is_serializable, kv::begin_reserved_txn, |member, reply| {
-                    Ok(Reserved(kv::txn_response(member, reply)?, None))
-                });
+                let max_ops = self.member.config().max_txn_ops;
+                let measure = move |txn: &[u8]| txn_size::measure(txn, max_ops);
+                self.write(
+                    call,
+                    id::TXN,
+                    measure,
+                    is_serializable,
+                    kv::begin_reserved_txn,
+                    |member, reply| Ok(Reserved(kv::txn_response(member, reply)?, None)),
+                );
             }
             path::DELETE_RANGE => self.unary(call, id::DELETE_RANGE, kv::delete_range),
             path::RANGE_STREAM => self.server_stream(call, id::RANGE_STREAM, false, kv::range_stream),

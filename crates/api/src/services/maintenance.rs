@@ -13,7 +13,7 @@ use super::access;
 use super::kv::{off_thread, unexpected};
 pub use super::snapshot::snapshot;
 use crate::error::Error;
-use crate::grpc::CallContext;
+use crate::grpc::{CallContext, Code, Status};
 use crate::member::{Headers, Member, Work};
 
 /// Handles `Maintenance.Alarm`. Even listing alarms goes through Raft.
@@ -32,6 +32,12 @@ pub async fn alarm<M: Member>(
         }
     }
     if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
+        // An alarm of an unknown type would stop every member of etcd 3.5.
+        if pb::AlarmType::try_from(request.alarm).is_err() {
+            return Err(
+                Status::new(Code::InvalidArgument, format!("unknown alarm type {}", request.alarm)).into()
+            );
+        }
         member.shared().record_manual_alarm();
     }
     let request = pb::InternalRaftRequest { alarm: Some(Box::new(request)), ..Default::default() };

@@ -26,6 +26,7 @@ mod reserving;
 mod snapshot;
 pub(crate) mod state;
 pub mod top;
+mod txn_size;
 mod validate;
 pub mod watch;
 

@@ -47,9 +47,39 @@ pub(crate) fn txn(request: &pb::TxnRequest, max_ops: usize, compat: CompatVersio
     for branch in [&request.success, &request.failure] {
         if !writes_at_most_once(branch) {
             Writes::collect(branch)?;
+            check_kept_keys(branch, None)?;
         }
     }
     Ok(())
+}
+
+/// Fails if a put keeps the value or lease of a key that a range without an end may have deleted by then. The check for
+/// overlapping writes ignores such a range, and every member of etcd panics at such a put.
+///
+/// `deleted_from` is the lowest start of the earlier such ranges. Returns its value after the branch.
+fn check_kept_keys<'a>(
+    operations: &'a [pb::RequestOp],
+    mut deleted_from: Option<&'a Bytes>,
+) -> Result<Option<&'a Bytes>, Error> {
+    for request in operations.iter().filter_map(|op| op.request.as_ref()) {
+        match request {
+            Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
+                if deleted_from.is_some_and(|start| *start <= put.key) {
+                    return Err(Error::KeyNotFound);
+                }
+            }
+            Request::RequestDeleteRange(delete) if delete.range_end[..] == [0] => {
+                deleted_from = deleted_from.into_iter().chain([&delete.key]).min();
+            }
+            Request::RequestTxn(nested) => {
+                let then = check_kept_keys(&nested.success, deleted_from)?;
+                let otherwise = check_kept_keys(&nested.failure, deleted_from)?;
+                deleted_from = then.into_iter().chain(otherwise).min();
+            }
+            _ => {}
+        }
+    }
+    Ok(deleted_from)
 }
 
 /// Returns whether a branch has at most one put or delete and no nested transaction. Such a branch is common, and needs
@@ -73,7 +103,11 @@ fn txn_operations(request: &pb::TxnRequest, budget: usize, compat: CompatVersion
     }
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            Some(Request::RequestRange(request)) => range(request, compat)?,
+            Some(Request::RequestRange(request)) => {
+                range(request, compat)?;
+                // etcd 3.5 accepts this too, and then panics on every member that executes the range.
+                SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
+            }
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
             Some(Request::RequestTxn(request)) => txn_operations(request, budget - count, compat)?,
@@ -222,6 +256,24 @@ mod tests {
         check(vec![txn_op(vec![delete_op("a", "")], vec![]), put_op("a")], duplicate());
         check(vec![txn_op(vec![delete_op("a", "")], vec![]), txn_op(vec![put_op("a")], vec![])], duplicate());
         check(vec![txn_op(vec![put_op("a")], vec![]), txn_op(vec![delete_op("a", "")], vec![])], Ok(()));
+    }
+
+    #[test]
+    fn a_put_cannot_keep_the_value_of_a_deleted_key() {
+        let keep = |key: &'static str| {
+            op(Request::RequestPut(pb::PutRequest {
+                key: key.into(),
+                ignore_lease: true,
+                ..Default::default()
+            }))
+        };
+        let delete = || delete_op("b", "\0");
+
+        check(vec![delete(), keep("b")], Err(Error::KeyNotFound));
+        check(vec![txn_op(vec![], vec![delete()]), txn_op(vec![keep("c")], vec![])], Err(Error::KeyNotFound));
+        check(vec![delete(), keep("a")], Ok(()));
+        check(vec![keep("b"), delete()], Ok(()));
+        check(vec![txn_op(vec![delete()], vec![keep("b")])], Ok(()));
     }
 
     #[test]

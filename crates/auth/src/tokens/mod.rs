@@ -77,9 +77,9 @@ impl Tokens {
     }
 
     /// Invalidates all simple tokens of a user.
-    pub fn forget_user(&self, username: &str) {
+    pub fn forget_user(&self, username: impl AsRef<[u8]>) {
         if let Self::Simple(tokens) = self {
-            tokens.forget_user(username);
+            tokens.forget_user(username.as_ref());
         }
     }
 

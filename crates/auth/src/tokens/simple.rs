@@ -91,8 +91,8 @@ impl SimpleTokens {
         Some(known.username.clone())
     }
 
-    pub(super) fn forget_user(&self, username: &str) {
-        self.state.lock().remove_if(|token| token.username == username);
+    pub(super) fn forget_user(&self, username: &[u8]) {
+        self.state.lock().remove_if(|token| token.username.as_bytes() == username);
     }
 
     pub(super) fn forget_all(&self) {

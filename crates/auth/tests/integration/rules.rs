@@ -174,13 +174,14 @@ fn apply(store: &mut AuthStore, step: Step) -> Result<Done, AuthError> {
         Step::Disable => Ok(store.disable().unwrap_or_else(nothing)),
         Step::UserAdd(user, no_password) => {
             let options = Some(authpb::UserAddOptions { no_password });
-            let request = pb::AuthUserAddRequest { name: USERS[user].into(), options, ..Default::default() };
+            let request =
+                pb::InternalUserAddRequest { name: USERS[user].into(), options, ..Default::default() };
             store.user_add(&request, LEGACY)
         }
         Step::UserDelete(user) => store.user_delete(USERS[user]),
         Step::ChangePassword(user) => {
             let request =
-                pb::AuthUserChangePasswordRequest { name: USERS[user].into(), ..Default::default() };
+                pb::InternalUserChangePasswordRequest { name: USERS[user].into(), ..Default::default() };
             store.user_change_password(&request, LEGACY)
         }
         Step::GrantRole(user, role) => store.user_grant_role(USERS[user], ROLES[role]),
@@ -190,9 +191,12 @@ fn apply(store: &mut AuthStore, step: Step) -> Result<Done, AuthError> {
         Step::Grant(role, range, perm_type) => {
             let (key, range_end) = (RANGES[range].0.into(), RANGES[range].1.into());
             let perm = Some(authpb::Permission { perm_type, key, range_end });
-            store.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: ROLES[role].into(), perm })
+            store.role_grant_permission(pb::InternalRoleGrantPermissionRequest {
+                name: ROLES[role].into(),
+                perm,
+            })
         }
-        Step::Revoke(role, range) => store.role_revoke_permission(&pb::AuthRoleRevokePermissionRequest {
+        Step::Revoke(role, range) => store.role_revoke_permission(&pb::InternalRoleRevokePermissionRequest {
             role: ROLES[role].into(),
             key: RANGES[range].0.into(),
             range_end: RANGES[range].1.into(),
@@ -285,12 +289,12 @@ fn permission_checks_return_the_errors_of_etcd() {
     // A token may have a newer revision than this member has applied.
     assert_eq!(store.may_read(&who("root", now + 1), b"a", b""), Ok(()));
 
-    assert_eq!(store.may_administrate(None), Err(AuthError::UserEmpty));
+    assert_eq!(store.may_administrate(None::<&Identity>), Err(AuthError::UserEmpty));
     assert_eq!(store.may_administrate(Some(&who("", now))), Err(AuthError::UserEmpty));
     assert_eq!(store.may_administrate(Some(&who("nobody", now))), Err(AuthError::UserNotFound));
     assert_eq!(store.may_administrate(Some(&who("u1", now))), Err(AuthError::PermissionDenied));
     assert_eq!(store.may_administrate(Some(&who("root", 0))), Ok(()), "the revision is not checked");
-    assert_eq!(AuthStore::default().may_administrate(None), Ok(()));
+    assert_eq!(AuthStore::default().may_administrate(None::<&Identity>), Ok(()));
 }
 
 /// As in etcd, a role can end up with the same range twice, and a later grant does not remove the duplicate.
@@ -300,7 +304,7 @@ fn the_first_permission_of_a_key_is_the_one_that_a_grant_changes() {
     store.role_add("r").unwrap();
     let mut grant = |range_end: &'static str, perm_type| {
         let perm = Some(authpb::Permission { perm_type, key: "a".into(), range_end: range_end.into() });
-        let request = pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm };
+        let request = pb::InternalRoleGrantPermissionRequest { name: "r".into(), perm };
         store.role_grant_permission(request).unwrap();
     };
     grant("", 0);
@@ -316,7 +320,7 @@ fn the_first_permission_of_a_key_is_the_one_that_a_grant_changes() {
 #[test]
 fn plaintext_passwords_from_old_entries_are_hashed_deterministically() {
     let mut store = AuthStore::default();
-    let add = |name: &str, password: &str, hashed: &str| pb::AuthUserAddRequest {
+    let add = |name: &str, password: &str, hashed: &str| pb::InternalUserAddRequest {
         name: name.into(),
         password: password.into(),
         hashed_password: hashed.into(),
@@ -340,7 +344,8 @@ fn names_fit_into_the_database() {
     let mut store = AuthStore::default();
     let mut add = |length: usize| {
         let options = Some(authpb::UserAddOptions { no_password: true });
-        let user = pb::AuthUserAddRequest { name: "u".repeat(length), options, ..Default::default() };
+        let user =
+            pb::InternalUserAddRequest { name: "u".repeat(length).into(), options, ..Default::default() };
         let results = [store.user_add(&user, LEGACY), store.role_add(&"r".repeat(length))];
         results.map(|result| result.map(|done| done.records.iter().map(|record| record.key.len()).max()))
     };

@@ -96,7 +96,7 @@ impl OwnLog {
 
         let is_committed_request =
             |entry: &&Entry| entry.kind == EntryKind::Normal && entry.index <= self.hard_state.commit;
-        let publishes_own = |entry: &Entry| match membership::decode_entry(entry.data.clone()) {
+        let publishes_own = |entry: &Entry| match membership::decode_outline(&entry.data) {
             Ok(Some(request)) => request.cluster_member_attr_set.is_some_and(|set| set.member_id == own.0),
             Ok(None) | Err(_) => false,
         };

@@ -43,7 +43,7 @@ pub(super) struct Accounts {
 impl Accounts {
     /// Returns the accounts without their password hashes.
     pub fn without_passwords(&self) -> Self {
-        let strip = |(name, record): &(Bytes, Bytes)| match User::decode(record.clone()) {
+        let strip = |(name, record): &(Bytes, Bytes)| match auth::decode_user_message(record) {
             Ok(user) => (name.clone(), User { password: Bytes::new(), ..user }.encode_to_vec().into()),
             Err(_) => (name.clone(), record.clone()),
         };

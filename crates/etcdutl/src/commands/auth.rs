@@ -194,7 +194,7 @@ fn reset_root(
     root.password = hash.to_owned().into();
     root.options = Some(UserAddOptions { no_password: false });
     if (is_final || is_enabled(&db)?) && !root.roles.iter().any(|role| role == ROOT) {
-        root.roles.push(ROOT.to_owned());
+        root.roles.push(ROOT.into());
         root.roles.sort();
     }
 
@@ -239,7 +239,7 @@ fn root_user(db: &bolt::Db, path: &Path) -> Result<User, Failure> {
         );
         return Err(Failure::error(text));
     };
-    User::decode(&stored[..]).map_err(|error| {
+    auth::decode_user_message(&stored).map_err(|error| {
         Failure::error(format!("{}: the root user's record cannot be decoded: {error}", path.display()))
     })
 }

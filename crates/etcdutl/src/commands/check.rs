@@ -526,7 +526,7 @@ fn read_log(disk: &dyn Disk, files: &MemberFiles, report: &mut Report) -> Result
     }
     for entry in &replayed.entries {
         if entry.kind == EntryKind::Normal
-            && let Err(error) = membership::decode_entry(entry.data.clone())
+            && let Err(error) = membership::decode_outline(&entry.data)
             && !matches!(error, EntryError::V2Request { .. })
         {
             report.add(
@@ -689,7 +689,7 @@ fn check_together(disk: &dyn Disk, files: &MemberFiles, database: &Database, log
         );
     }
     let mut to_apply = log.entries.iter().filter(|entry| entry.index > position.index);
-    let in_the_way = to_apply.find_map(|entry| match membership::decode_entry(entry.data.clone()) {
+    let in_the_way = to_apply.find_map(|entry| match membership::decode_outline(&entry.data) {
         Err(error @ EntryError::V2Request { .. }) if entry.kind == EntryKind::Normal => {
             Some(format!("entry {} is still to be applied: {error}", entry.index))
         }

@@ -103,12 +103,15 @@ fn item_line(line: Object, bucket: Option<BucketId>, key: &[u8], value: &[u8]) -
             (schema::AUTH_REVISION, _) => number_line(line, key, value),
             _ => plain(line),
         },
-        Some(BucketId::AuthUsers) => match proto::authpb::User::decode(value) {
+        Some(BucketId::AuthUsers) => match auth::decode_user_message(value) {
             Ok(user) => line
                 .bytes("user", &user.name)
                 .flag("has_password", !user.password.is_empty())
                 .flag("no_password", user.options.is_some_and(|options| options.no_password))
-                .raw("roles", array(user.roles.iter().map(gotext::json_string))),
+                .raw(
+                    "roles",
+                    array(user.roles.iter().map(|role| gotext::json_string(String::from_utf8_lossy(role)))),
+                ),
             Err(_) => line.bytes("user", key),
         },
         Some(BucketId::AuthRoles) => match proto::authpb::Role::decode(value) {
@@ -253,7 +256,7 @@ fn conf_state(state: &ConfState) -> String {
 fn entry_line(line: Object, entry: &Entry) -> String {
     let line = line.text("record", "entry").raw("index", entry.index).raw("term", entry.term);
     match entry.kind {
-        EntryKind::Normal => match membership::decode_entry(entry.data.clone()) {
+        EntryKind::Normal => membership::with_request(&entry.data, |decoded| match decoded {
             Ok(None) => line.text("kind", "empty").end(),
             Ok(Some(request)) => {
                 let (name, body) = request_body(&request);
@@ -261,12 +264,12 @@ fn entry_line(line: Object, entry: &Entry) -> String {
                 let user = request.header.as_ref().map(|header| header.username.clone()).unwrap_or_default();
                 line.text("kind", "request")
                     .text("request_id", format!("{id:x}"))
-                    .bytes_if_any("user", user.as_bytes())
+                    .bytes_if_any("user", &user)
                     .raw(name, body)
                     .end()
             }
             Err(_) => line.text("kind", "request").bytes("undecoded", &entry.data).end(),
-        },
+        }),
         EntryKind::ConfChange => {
             let line = line.text("kind", "conf_change");
             match proto::raftpb::ConfChange::decode(&entry.data[..]) {
@@ -350,8 +353,8 @@ fn request_body(request: &InternalRaftRequest) -> (&'static str, String) {
 
 /// Formats an auth request. It includes the user and role names, but never a password.
 fn auth_body(request: &InternalRaftRequest) -> (&'static str, String) {
-    let named = |name: &str| Object::new().text("name", name).end();
-    let pair = |user: &str, role: &str| Object::new().text("user", user).text("role", role).end();
+    let named = |name: &[u8]| Object::new().bytes("name", name).end();
+    let pair = |user: &[u8], role: &[u8]| Object::new().bytes("user", user).bytes("role", role).end();
     if let Some(user) = &request.auth_user_add {
         return ("auth_user_add", named(&user.name));
     }
@@ -377,12 +380,12 @@ fn auth_body(request: &InternalRaftRequest) -> (&'static str, String) {
         let given = grant.perm.as_ref().map_or("null".to_owned(), permission);
         return (
             "auth_role_grant_permission",
-            Object::new().text("role", &grant.name).raw("permission", given).end(),
+            Object::new().bytes("role", &grant.name).raw("permission", given).end(),
         );
     }
     if let Some(revoke) = &request.auth_role_revoke_permission {
         let body = Object::new()
-            .text("role", &revoke.role)
+            .bytes("role", &revoke.role)
             .bytes("key", &revoke.key)
             .bytes_if_any("range_end", &revoke.range_end);
         return ("auth_role_revoke_permission", body.end());

@@ -140,7 +140,7 @@ fn entry_minimum(entry: &Entry) -> Result<Option<Version>, Failure> {
         EntryKind::ConfChangeV2 => return Ok(v3(4)),
         EntryKind::Normal => {}
     }
-    let request = membership::decode_entry(entry.data.clone())
+    let request = membership::decode_outline(&entry.data)
         .map_err(|error| Failure::error(format!("failed to read wal: entry {}: {error}", entry.index)))?;
     let Some(InternalRaftRequest {
         auth_status,

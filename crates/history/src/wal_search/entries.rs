@@ -31,12 +31,13 @@ pub async fn read(
             done += entry.data.len() as u64;
             progress(done, done.max(segments.len() as u64 * SEGMENT_BYTES));
 
-            if entry.kind == EntryKind::Normal
-                && let Ok(Some(request)) = membership::decode_entry(entry.data)
-            {
-                visit(Revisions::at_wal_index(entry.index), &request)?;
+            if entry.kind != EntryKind::Normal {
+                return Ok(());
             }
-            Ok(())
+            membership::with_request(&entry.data, |decoded| match decoded {
+                Ok(Some(request)) => visit(Revisions::at_wal_index(entry.index), &request),
+                Ok(None) | Err(_) => Ok(()),
+            })
         };
         let result = async {
             let mut reader = match snapshot {

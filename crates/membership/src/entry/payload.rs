@@ -192,7 +192,7 @@ mod tests {
             1 => put().prop_map(|put| pb::InternalRaftRequest { put: Some(put), ..Default::default() }),
         ];
         (operation, any::<u64>(), "[a-z]{0,3}").prop_map(|(request, id, username)| {
-            let header = Some(pb::RequestHeader { id, username, auth_revision: 0 });
+            let header = Some(pb::RequestHeader { id, username: username.into(), auth_revision: 0 });
             pb::InternalRaftRequest { header, ..request }
         })
     }

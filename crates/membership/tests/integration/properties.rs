@@ -111,7 +111,7 @@ proptest! {
 
     #[test]
     fn junk_never_panics(data in prop::collection::vec(any::<u8>(), 0..40), text in "[{}\\[\\]\":,a-dI0-9]{0,30}") {
-        let _ = decode_entry(data.clone().into());
+        let _ = decode_outline(&data.clone().into());
         let _ = read_v2_store(&data);
         let _ = read_v2_store(text.as_bytes());
         let _ = Member::from_json(text.as_bytes());

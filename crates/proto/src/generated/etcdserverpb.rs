@@ -1053,19 +1053,96 @@ pub struct AuthUserListResponse {
 pub struct RequestHeader {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(string, tag = "2")]
-    pub username: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub username: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub auth_revision: u64,
 }
+/// This message and the following ones are auth requests as a Raft entry holds them. Their names and passwords are bytes,
+/// because etcd 3.5 and 3.6 do not check that they are UTF-8.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InternalAuthenticateRequest {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub password: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: ::prost::bytes::Bytes,
     #[prost(string, tag = "3")]
     pub simple_token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalUserAddRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<super::authpb::UserAddOptions>,
+    #[prost(string, tag = "4")]
+    pub hashed_password: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalUserDeleteRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalUserGetRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalUserChangePasswordRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub hashed_password: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalUserGrantRoleRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub role: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalUserRevokeRoleRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub role: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalRoleAddRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalRoleDeleteRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub role: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalRoleGetRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub role: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalRoleGrantPermissionRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub perm: ::core::option::Option<super::authpb::Permission>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InternalRoleRevokePermissionRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub role: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub range_end: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EmptyResponse {}
@@ -1116,27 +1193,27 @@ pub struct InternalRaftRequest {
     >,
     #[prost(message, optional, boxed, tag = "1100")]
     pub auth_user_add: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthUserAddRequest>,
+        ::prost::alloc::boxed::Box<InternalUserAddRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1101")]
     pub auth_user_delete: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthUserDeleteRequest>,
+        ::prost::alloc::boxed::Box<InternalUserDeleteRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1102")]
     pub auth_user_get: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthUserGetRequest>,
+        ::prost::alloc::boxed::Box<InternalUserGetRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1103")]
     pub auth_user_change_password: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthUserChangePasswordRequest>,
+        ::prost::alloc::boxed::Box<InternalUserChangePasswordRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1104")]
     pub auth_user_grant_role: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthUserGrantRoleRequest>,
+        ::prost::alloc::boxed::Box<InternalUserGrantRoleRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1105")]
     pub auth_user_revoke_role: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthUserRevokeRoleRequest>,
+        ::prost::alloc::boxed::Box<InternalUserRevokeRoleRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1106")]
     pub auth_user_list: ::core::option::Option<
@@ -1148,23 +1225,23 @@ pub struct InternalRaftRequest {
     >,
     #[prost(message, optional, boxed, tag = "1200")]
     pub auth_role_add: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthRoleAddRequest>,
+        ::prost::alloc::boxed::Box<InternalRoleAddRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1201")]
     pub auth_role_delete: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthRoleDeleteRequest>,
+        ::prost::alloc::boxed::Box<InternalRoleDeleteRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1202")]
     pub auth_role_get: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthRoleGetRequest>,
+        ::prost::alloc::boxed::Box<InternalRoleGetRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1203")]
     pub auth_role_grant_permission: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthRoleGrantPermissionRequest>,
+        ::prost::alloc::boxed::Box<InternalRoleGrantPermissionRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1204")]
     pub auth_role_revoke_permission: ::core::option::Option<
-        ::prost::alloc::boxed::Box<AuthRoleRevokePermissionRequest>,
+        ::prost::alloc::boxed::Box<InternalRoleRevokePermissionRequest>,
     >,
     #[prost(message, optional, boxed, tag = "1300")]
     pub cluster_version_set: ::core::option::Option<

@@ -45,9 +45,7 @@ impl Model<'_> {
         }
 
         self.index = index;
-        if let Some(request) = requests::request(&self.evidence.log.entry(index)?) {
-            self.apply(&request, own_anchor);
-        }
+        requests::with_request(&self.evidence.log.entry(index)?, |request| self.apply(request, own_anchor));
         if let Some(anchor) = own_anchor {
             self.revision = anchor.revision;
         }

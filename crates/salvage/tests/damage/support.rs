@@ -108,8 +108,8 @@ impl Workload {
 
     pub fn enable_auth(&mut self) {
         let options = Some(proto::authpb::UserAddOptions { no_password: true });
-        let add = pb::AuthUserAddRequest { name: "root".into(), options, ..Default::default() };
-        let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+        let add = pb::InternalUserAddRequest { name: "root".into(), options, ..Default::default() };
+        let grant = pb::InternalUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         self.push(pb::InternalRaftRequest { auth_user_add: Some(add.into()), ..Default::default() });
         self.push(pb::InternalRaftRequest { auth_user_grant_role: Some(grant.into()), ..Default::default() });
         self.push(pb::InternalRaftRequest { auth_enable: Some(Default::default()), ..Default::default() });

@@ -66,7 +66,6 @@ async fn revoke(node: &Node, term: u64, id: LeaseId) {
 /// any user.
 fn as_root(node: &Node) -> Option<pb::RequestHeader> {
     let auth = node.shared().auth();
-    let header =
-        || pb::RequestHeader { id: 0, username: auth::ROOT.to_owned(), auth_revision: auth.revision() };
+    let header = || pb::RequestHeader { id: 0, username: auth::ROOT.into(), auth_revision: auth.revision() };
     auth.is_enabled().then(header)
 }

@@ -40,7 +40,7 @@ fn revoked_lease(entry: &Entry) -> Option<LeaseId> {
     while !fields.is_empty() {
         let (number, wire_type) = decode_key(&mut fields).ok()?;
         if number == LEASE_REVOKE_FIELD {
-            return Some(LeaseId(membership::decode_entry(entry.data.clone()).ok()??.lease_revoke?.id));
+            return Some(LeaseId(membership::decode_outline(&entry.data).ok()??.lease_revoke?.id));
         }
         skip_field(wire_type, number, &mut fields, DecodeContext::default()).ok()?;
     }

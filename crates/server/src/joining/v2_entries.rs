@@ -75,7 +75,7 @@ mod tests {
             (version_change(version), membership::version_change(version)),
         ] {
             assert!(!is_from_upstream(&v2.encode_to_vec()) && !is_from_upstream(&v3.encode_to_vec()));
-            assert_eq!(membership::decode_entry(v2.encode_to_vec().into()).unwrap(), Some(v3));
+            assert_eq!(membership::decode_outline(&v2.encode_to_vec().into()).unwrap(), Some(v3));
             assert!(is_from_upstream(&Request { dir: Some(false), ..v2 }.encode_to_vec()));
         }
     }

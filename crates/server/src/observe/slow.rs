@@ -58,11 +58,11 @@ impl AppliedEntry<'_> {
         if slow.is_none() && failed.is_none() {
             return;
         }
-        let request = match membership::decode_entry(self.data.clone()) {
+        let request = membership::with_request(self.data, |decoded| match decoded {
             Ok(Some(request)) => text::raft_request(&request),
             // This cannot happen, because the same entry was decoded successfully before it was applied.
             Ok(None) | Err(_) => String::new(),
-        };
+        });
         let response = match self.result {
             Ok(reply) => reply_len(reply).map_or_else(String::new, |len| format!("size:{len}")),
             Err(_) => String::new(),

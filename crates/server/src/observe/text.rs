@@ -210,7 +210,7 @@ pub fn raft_request(request: &pb::InternalRaftRequest) -> String {
     let header = request.header.as_ref().map_or_else(String::new, |header| {
         Fields::new()
             .uint("ID", header.id)
-            .bytes("username", header.username.as_bytes())
+            .bytes("username", &header.username)
             .uint("auth_revision", header.auth_revision)
             .text
     });
@@ -221,13 +221,16 @@ pub fn raft_request(request: &pb::InternalRaftRequest) -> String {
         return format!("header:<{header}> lease_revoke:<id:{:016x}>", revoke.id);
     }
     if let Some(login) = &request.authenticate {
-        return format!("header:<{header}> authenticate:<name:{}>", login.name);
+        return format!("header:<{header}> authenticate:<name:{}>", String::from_utf8_lossy(&login.name));
     }
     if let Some(user) = &request.auth_user_add {
-        return format!("header:<{header}> auth_user_add:<name:{}>", user.name);
+        return format!("header:<{header}> auth_user_add:<name:{}>", String::from_utf8_lossy(&user.name));
     }
     if let Some(user) = &request.auth_user_change_password {
-        return format!("header:<{header}> auth_user_change_password:<name:{}>", user.name);
+        return format!(
+            "header:<{header}> auth_user_change_password:<name:{}>",
+            String::from_utf8_lossy(&user.name)
+        );
     }
     if let Some(request) = &request.put {
         return format!("header:<{header}> put:<{}>", put(request));
@@ -242,8 +245,8 @@ pub fn raft_request(request: &pb::InternalRaftRequest) -> String {
 
 /// Formats the requests that contain nothing to redact.
 fn others(fields: Fields, request: &pb::InternalRaftRequest) -> Fields {
-    let named = |name: &str| Fields::new().bytes("name", name.as_bytes()).text;
-    let in_role = |role: &str| Fields::new().bytes("role", role.as_bytes()).text;
+    let named = |name: &[u8]| Fields::new().bytes("name", name).text;
+    let in_role = |role: &[u8]| Fields::new().bytes("role", role).text;
     if let Some(request) = &request.range {
         return fields.group("range", &range(request));
     }
@@ -277,11 +280,11 @@ fn others(fields: Fields, request: &pb::InternalRaftRequest) -> Fields {
         return fields.group("auth_user_get", &named(&user.name));
     }
     if let Some(grant) = &request.auth_user_grant_role {
-        let inner = Fields::new().bytes("user", grant.user.as_bytes()).bytes("role", grant.role.as_bytes());
+        let inner = Fields::new().bytes("user", &grant.user).bytes("role", &grant.role);
         return fields.group("auth_user_grant_role", &inner.text);
     }
     if let Some(revoke) = &request.auth_user_revoke_role {
-        let inner = Fields::new().bytes("name", revoke.name.as_bytes()).bytes("role", revoke.role.as_bytes());
+        let inner = Fields::new().bytes("name", &revoke.name).bytes("role", &revoke.role);
         return fields.group("auth_user_revoke_role", &inner.text);
     }
     if let Some(role) = &request.auth_role_add {
@@ -302,12 +305,12 @@ fn others(fields: Fields, request: &pb::InternalRaftRequest) -> Fields {
                 .bytes("range_end", &permission.range_end)
                 .text
         });
-        let inner = Fields::new().bytes("name", grant.name.as_bytes()).group("perm", &permission);
+        let inner = Fields::new().bytes("name", &grant.name).group("perm", &permission);
         return fields.group("auth_role_grant_permission", &inner.text);
     }
     if let Some(revoke) = &request.auth_role_revoke_permission {
         let inner = Fields::new()
-            .bytes("role", revoke.role.as_bytes())
+            .bytes("role", &revoke.role)
             .bytes("key", &revoke.key)
             .bytes("range_end", &revoke.range_end);
         return fields.group("auth_role_revoke_permission", &inner.text);
@@ -384,7 +387,7 @@ mod tests {
                 op(Request::RequestPut(leased)),
             ],
         };
-        let user = pb::AuthUserAddRequest {
+        let user = pb::InternalUserAddRequest {
             name: "u".into(),
             password: "secret".into(),
             hashed_password: "secret".into(),

@@ -93,7 +93,7 @@ impl Action {
     ) -> Option<Box<Self>> {
         let writes = Writes::of(request)?;
 
-        let user = request.header.as_ref().map(|header| header.username.clone());
+        let user = request.header.as_ref().map(|header| auth::name_text(&header.username));
         let caller = Caller::new(member, context, user);
         Some(Box::new(Self { caller, subject: Some(Subject::Keys(writes)) }))
     }

@@ -187,11 +187,16 @@ fn request(step: &Step, revision: i64) -> Option<pb::InternalRaftRequest> {
             request.alarm = Some(Box::new(pb::AlarmRequest { action, member_id: 7, alarm }));
         }
         Step::Role { name } => {
-            request.auth_role_add = Some(Box::new(pb::AuthRoleAddRequest { name: format!("role{name}") }));
+            request.auth_role_add =
+                Some(Box::new(pb::InternalRoleAddRequest { name: format!("role{name}").into() }));
         }
         Step::User { name } => {
             let options = Some(authpb::UserAddOptions { no_password: true });
-            let user = pb::AuthUserAddRequest { name: format!("user{name}"), options, ..Default::default() };
+            let user = pb::InternalUserAddRequest {
+                name: format!("user{name}").into(),
+                options,
+                ..Default::default()
+            };
             request.auth_user_add = Some(Box::new(user));
         }
         Step::Empty | Step::CompactionsEnd | Step::Restart { .. } | Step::Copy | Step::Ship => return None,
@@ -298,8 +303,8 @@ impl Member {
 
     pub fn enable_auth(&mut self) {
         let options = Some(authpb::UserAddOptions { no_password: true });
-        let add = pb::AuthUserAddRequest { name: "root".into(), options, ..Default::default() };
-        let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+        let add = pb::InternalUserAddRequest { name: "root".into(), options, ..Default::default() };
+        let grant = pb::InternalUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         for request in [
             pb::InternalRaftRequest { auth_user_add: Some(add.into()), ..Default::default() },
             pb::InternalRaftRequest { auth_user_grant_role: Some(grant.into()), ..Default::default() },

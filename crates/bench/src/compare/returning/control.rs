@@ -62,7 +62,7 @@ fn hash_passwords(cores: &Cores, users: usize) -> anyhow::Result<()> {
     let hash_share = |first| {
         cores.pin_this_thread()?;
         for number in (first..users).step_by(cores.0.len()) {
-            std::hint::black_box(hash(&password(&user(number)), DEFAULT_COST, [0; 16])?);
+            std::hint::black_box(hash(password(&user(number)), DEFAULT_COST, [0; 16])?);
         }
         anyhow::Ok(())
     };

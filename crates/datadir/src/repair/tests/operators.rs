@@ -22,9 +22,12 @@ fn with_auth() -> Member {
 }
 
 pub(super) fn enable_auth(mut member: Member) -> Member {
-    let user =
-        pb::AuthUserAddRequest { name: "root".into(), hashed_password: "b2xk".into(), ..Default::default() };
-    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    let user = pb::InternalUserAddRequest {
+        name: "root".into(),
+        hashed_password: "b2xk".into(),
+        ..Default::default()
+    };
+    let grant = pb::InternalUserGrantRoleRequest { user: "root".into(), role: "root".into() };
     member.request(pb::InternalRaftRequest { auth_user_add: Some(user.into()), ..Default::default() });
     member
         .request(pb::InternalRaftRequest { auth_user_grant_role: Some(grant.into()), ..Default::default() });

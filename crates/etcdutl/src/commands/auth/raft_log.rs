@@ -130,7 +130,7 @@ fn next_snapshot(
 
 /// Returns the request in an entry, unless it is a login or was sent by a starting member.
 fn client_request(entry: &Entry) -> Option<InternalRaftRequest> {
-    membership::decode_entry(entry.data.clone()).ok()?.filter(|request| {
+    membership::decode_outline(&entry.data).ok()?.filter(|request| {
         request.authenticate.is_none()
             && request.cluster_member_attr_set.is_none()
             && request.cluster_version_set.is_none()

@@ -53,6 +53,28 @@ fn the_member_warns_about_a_large_index() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Each request has less than 1 MB, and would take 60 MB or more once it is decoded.
+#[test]
+fn transactions_with_very_many_operations_are_refused_before_they_are_decoded() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &["--memory-limit=64MiB", LONG_TIMEOUT])?;
+    let repeated = |txn: TxnRequest, count| {
+        let operation = RequestOp { request: Some(Request::RequestTxn(txn)) };
+        TxnRequest { failure: vec![operation; count], ..Default::default() }
+    };
+    let compares = TxnRequest { compare: vec![Default::default(); 480_000], ..Default::default() };
+    let within_max_txn_ops = [40, 40, 40, 3].into_iter().fold(TxnRequest::default(), repeated);
+
+    for (txn, reason) in
+        [(repeated(compares, 1), "too many operations"), (within_max_txn_ops, "request is too large")]
+    {
+        let outcome = ask::<TxnResponse>(&member, "/etcdserverpb.KV/Txn", &txn);
+        ensure!(outcome.is_err_and(|error| error.to_string().contains(reason)), "{reason}");
+    }
+    let used = anonymous_bytes(&member)?;
+    ensure!(used < 40 * MIB, "the member uses {used} bytes");
+    Ok(())
+}
+
 /// The WAL holds more than the limit, and was written without one.
 #[test]
 fn a_restart_does_not_load_the_whole_wal() -> anyhow::Result<()> {
