@@ -10,16 +10,15 @@
 
 use std::sync::Arc;
 
+use rustls::SupportedCipherSuite;
 use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider, kx_group};
-use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::server::ClientHello;
-use rustls::{Error, NamedGroup, ProtocolVersion, SupportedCipherSuite};
 
 use crate::suites::CipherSuites;
 
 static POST_QUANTUM: [&dyn SupportedKxGroup; 2] = [kx_group::X25519MLKEM768, kx_group::SECP256R1MLKEM768];
-static CLASSICAL: [Tls12Only; 3] =
-    [Tls12Only(kx_group::X25519), Tls12Only(kx_group::SECP256R1), Tls12Only(kx_group::SECP384R1)];
+static CLASSICAL: [&dyn SupportedKxGroup; 3] = [kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
 
 static AES: [SupportedCipherSuite; 6] = [
     cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -47,7 +46,7 @@ fn provider_with(suites: &CipherSuites, go_debug: &str) -> Arc<CryptoProvider> {
 
     Arc::new(CryptoProvider {
         cipher_suites: AES.into_iter().chain(CHACHA).filter(|suite| suites.allows(*suite)).collect(),
-        kx_groups: post_quantum.iter().copied().chain(CLASSICAL.iter().map(|group| group.0)).collect(),
+        kx_groups: post_quantum.iter().chain(&CLASSICAL).copied().collect(),
         ..default_provider()
     })
 }
@@ -56,12 +55,18 @@ fn provider_with(suites: &CipherSuites, go_debug: &str) -> Arc<CryptoProvider> {
 pub(crate) fn for_client(provider: &CryptoProvider, hello: &ClientHello<'_>) -> Arc<CryptoProvider> {
     let mut provider = provider.clone();
 
-    // rustls takes the client's first usable group. Go takes a post-quantum one from anywhere in the list.
-    let groups = hello.named_groups().unwrap_or_default();
-    let is_enabled = |name| provider.kx_groups.iter().any(|group| group.name() == name);
-    if POST_QUANTUM.iter().any(|group| groups.contains(&group.name()) && is_enabled(group.name())) {
-        let classical = CLASSICAL.iter().map(|group| group as &dyn SupportedKxGroup);
-        provider.kx_groups = POST_QUANTUM.into_iter().chain(classical).collect();
+    // Go takes a post-quantum group from anywhere in the client's list. Otherwise it takes one with a key share, or in
+    // TLS 1.2 the first. Clients send a share for their first group, whereas rustls would ask for one for P-384. So rustls
+    // gets only the first group of each kind, of which it prefers the post-quantum one in TLS 1.3.
+    let offered = hello.named_groups().unwrap_or_default().iter();
+    let common =
+        offered.filter_map(|name| provider.kx_groups.iter().find(|group| group.name() == *name).copied());
+    let post_quantum = common.clone().find(|group| group.name().post_quantum_secure());
+    let classical = common.clone().find(|group| !group.name().post_quantum_secure());
+
+    // Without a common group, rustls needs the whole list to send its alert.
+    if post_quantum.is_some() || classical.is_some() {
+        provider.kx_groups = post_quantum.into_iter().chain(classical).collect();
     }
 
     // A client without AES instructions lists ChaCha20 first.
@@ -74,35 +79,17 @@ pub(crate) fn for_client(provider: &CryptoProvider, hello: &ClientHello<'_>) -> 
     Arc::new(provider)
 }
 
-/// Keeps a group available for TLS 1.2, which has no post-quantum groups.
-#[derive(Debug)]
-struct Tls12Only(&'static dyn SupportedKxGroup);
-
-impl SupportedKxGroup for Tls12Only {
-    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        self.0.start()
-    }
-
-    fn name(&self) -> NamedGroup {
-        self.0.name()
-    }
-
-    fn usable_for_version(&self, version: ProtocolVersion) -> bool {
-        version == ProtocolVersion::TLSv1_2
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rustls::server::Acceptor;
-    use rustls::{ClientConfig, ClientConnection, RootCertStore};
+    use rustls::{ClientConfig, ClientConnection, NamedGroup, RootCertStore};
 
     use super::*;
 
     const PACKET_BYTES: usize = 1400;
 
-    fn client_hello(go_debug: &str) -> Vec<u8> {
-        let config = ClientConfig::builder_with_provider(provider_with(&CipherSuites::default(), go_debug))
+    fn client_hello(provider: Arc<CryptoProvider>) -> Vec<u8> {
+        let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(RootCertStore::empty())
@@ -125,22 +112,37 @@ mod tests {
             ("tlsmlkem=0,tlsmlkem=1", false),
             ("xtlsmlkem=0", false),
         ] {
-            assert_eq!(client_hello(go_debug).len() < PACKET_BYTES, fits, "{go_debug:?}");
+            let hello = client_hello(provider_with(&CipherSuites::default(), go_debug));
+            assert_eq!(hello.len() < PACKET_BYTES, fits, "{go_debug:?}");
         }
     }
 
     #[test]
-    fn a_server_with_the_switch_keeps_its_groups_for_a_post_quantum_client() {
-        let mut acceptor = Acceptor::default();
-        acceptor.read_tls(&mut &client_hello("")[..]).unwrap();
-        let Ok(Some(accepted)) = acceptor.accept() else { panic!("the ClientHello is incomplete") };
+    fn a_server_keeps_the_clients_first_group_of_each_kind() {
+        use kx_group::{MLKEM768, SECP256R1, SECP256R1MLKEM768, SECP384R1, X25519, X25519MLKEM768};
 
-        for (go_debug, expected) in [("", NamedGroup::X25519MLKEM768), ("tlsmlkem=0", NamedGroup::X25519)] {
+        let names = |groups: &[&dyn SupportedKxGroup]| -> Vec<NamedGroup> {
+            groups.iter().map(|group| group.name()).collect()
+        };
+        for (go_debug, offered, kept) in [
+            ("", vec![X25519, SECP256R1, SECP384R1], vec![X25519]),
+            ("", vec![SECP384R1, X25519], vec![SECP384R1]),
+            (
+                "",
+                vec![SECP256R1, SECP384R1, SECP256R1MLKEM768, X25519MLKEM768],
+                vec![SECP256R1MLKEM768, SECP256R1],
+            ),
+            ("tlsmlkem=0", vec![X25519MLKEM768, X25519, SECP384R1], vec![X25519]),
+            ("tlsmlkem=0", vec![MLKEM768], CLASSICAL.to_vec()),
+        ] {
+            let hello = client_hello(Arc::new(CryptoProvider { kx_groups: offered, ..default_provider() }));
+            let mut acceptor = Acceptor::default();
+            acceptor.read_tls(&mut &hello[..]).unwrap();
+            let Ok(Some(accepted)) = acceptor.accept() else { panic!("the ClientHello is incomplete") };
+
             let provider =
                 for_client(&provider_with(&CipherSuites::default(), go_debug), &accepted.client_hello());
-            let first =
-                provider.kx_groups.iter().find(|group| group.usable_for_version(ProtocolVersion::TLSv1_3));
-            assert_eq!(first.unwrap().name(), expected);
+            assert_eq!(names(&provider.kx_groups), names(&kept));
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Compares what retcd and etcd negotiate: the version, the key exchange group, the cipher suite and the protocol.
+//! Compares what retcd and etcd negotiate: the version, a second ClientHello, the key exchange group, the cipher suite and the protocol.
 
 use std::net::TcpStream;
 use std::sync::Arc;
 
 use interop::programs::{subject, upstream};
-use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP256R1MLKEM768, X25519, X25519MLKEM768};
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP256R1MLKEM768, SECP384R1, X25519, X25519MLKEM768};
 use rustls::crypto::aws_lc_rs::{DEFAULT_CIPHER_SUITES, default_provider};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::pki_types::pem::PemObject;
@@ -30,8 +30,9 @@ const PORTS: [Port; 2] = [
 
 fn describe(connection: &ClientConnection) -> String {
     format!(
-        "{:?} {:?} {:?} {:?}",
+        "{:?} {:?} {:?} {:?} {:?}",
         connection.protocol_version(),
+        connection.handshake_kind(),
         connection.negotiated_key_exchange_group().map(|group| group.name()),
         connection.negotiated_cipher_suite(),
         connection.alpn_protocol().map(String::from_utf8_lossy),
@@ -78,11 +79,15 @@ fn negotiate_as_retcd(cluster: &Cluster, port: &Port) -> anyhow::Result<String> 
 fn retcd_negotiates_what_etcd_does() -> anyhow::Result<()> {
     let retcd = Cluster::start(&[&subject()])?;
     let etcd = Cluster::start(&[&upstream("3.7")])?;
-    let groups: [&[&dyn SupportedKxGroup]; 4] = [
+    let groups: [&[&dyn SupportedKxGroup]; 8] = [
         &[X25519MLKEM768, X25519, SECP256R1],
         &[X25519, SECP256R1, X25519MLKEM768],
         &[SECP256R1, SECP256R1MLKEM768],
         &[X25519, SECP256R1],
+        &[X25519, SECP256R1, SECP384R1],
+        &[SECP256R1, SECP384R1],
+        &[SECP384R1, X25519],
+        &[X25519MLKEM768, X25519, SECP384R1],
     ];
     // The first list begins with AES-256, and the second with ChaCha20.
     let suites = [DEFAULT_CIPHER_SUITES.to_vec(), DEFAULT_CIPHER_SUITES.iter().rev().copied().collect()];
