@@ -13,6 +13,7 @@ use super::Config;
 use super::gates::Gate;
 use super::removed::{Handling, REMOVED, Removed};
 use super::table::SETTINGS;
+use super::url::{Url, split_host_port};
 
 /// The flags that etcd 3.6 added, apart from `--feature-gates`, v3 discovery and renamed experimental flags.
 const NEW_IN_3_6: [&str; 3] = ["log-format", "max-learners", "warning-unary-request-duration"];
@@ -147,22 +148,80 @@ pub fn changes(config: &Config) -> Vec<Change> {
         changes.extend(gate_changes(config));
     }
 
-    if is_3_5 && config.v2_deprecation.iter().any(|stage| stage == "write-only-skip-check") {
-        changes.push(Change { setting: "v2-deprecation", text: "remove --v2-deprecation".to_owned() });
-    }
-
-    if config.cipher_suites.iter().any(String::is_empty) {
-        let text = "remove the empty name from --cipher-suites, or the whole setting".to_owned();
-        changes.push(Change { setting: "cipher-suites", text });
-    }
-
-    if !is_3_5 && config.max_learners < 0 {
-        changes.push(Change { setting: "max-learners", text: "set --max-learners to 0".to_owned() });
-    }
+    changes.extend(value_changes(config));
 
     let refused =
         config.lenient_values.iter().filter(|value| value.releases.contains(&config.compat_version));
     changes.extend(refused.map(|value| value.change.clone()));
+    changes
+}
+
+/// Returns the changes of values that the emulated release refuses, wherever they are set.
+fn value_changes(config: &Config) -> Vec<Change> {
+    let is_3_5 = config.compat_version == CompatVersion::V3_5;
+    let is_before_3_7 = config.compat_version < CompatVersion::V3_7;
+    let mut changes = Vec::new();
+    let mut require = |setting, text: &str| changes.push(Change { setting, text: text.to_owned() });
+
+    if is_3_5 && config.v2_deprecation.iter().any(|stage| stage == "write-only-skip-check") {
+        require("v2-deprecation", "remove --v2-deprecation");
+    }
+
+    if config.cipher_suites.iter().any(String::is_empty) {
+        require("cipher-suites", "remove the empty name from --cipher-suites, or the whole setting");
+    }
+    if config.cipher_suites.iter().any(|name| name.trim() != name) {
+        require("cipher-suites", "remove the spaces from --cipher-suites");
+    }
+
+    if !is_3_5 && config.max_learners < 0 {
+        require("max-learners", "set --max-learners to 0");
+    }
+
+    if is_before_3_7 && config.log.level.eq_ignore_ascii_case("warning") {
+        require("log-level", "set --log-level to warn");
+    }
+
+    // etcd parses the path of a log file as a URL. Since 3.6 it takes an absolute path as it is, unless it rotates the file.
+    let is_misread = |output: &String| {
+        let is_url = output.to_ascii_lowercase().starts_with("file:/");
+        let is_literal = output.starts_with('/') && !is_3_5 && !config.log.rotation_enabled;
+        let has_scheme = output.split('/').next().is_some_and(|first| first.contains(':'));
+        !is_url && !is_literal && (has_scheme || output.contains(['?', '#', '%']))
+    };
+    if config.log.outputs.iter().any(is_misread) {
+        require("log-outputs", "use paths without the characters :?#% in --log-outputs");
+    }
+
+    if is_3_5 && let Some(options) = config.auth_token.strip_prefix("jwt,") {
+        let option = |prefix: &str| options.split(',').find_map(|option| option.strip_prefix(prefix));
+        if option("sign-method=") == Some("EdDSA") {
+            require(
+                "auth-token",
+                "replace EdDSA and its keys in --auth-token on all members, for example with ES256",
+            );
+        }
+
+        let public_key = option("pub-key=").and_then(|path| std::fs::read_to_string(path).ok());
+        if public_key.is_some_and(|pem| pem.contains("BEGIN RSA PUBLIC KEY")) {
+            require(
+                "auth-token",
+                "convert the pub-key of --auth-token from PKCS #1 to PKIX (BEGIN PUBLIC KEY)",
+            );
+        }
+    }
+
+    // Only Unix sockets can lack a host or a port.
+    let lacks_host = |url: &Url| !split_host_port(url.host()).is_ok_and(|(host, _)| !host.is_empty());
+    for (setting, urls) in [
+        ("advertise-client-urls", &config.advertise_client_urls),
+        ("initial-advertise-peer-urls", &config.advertise_peer_urls),
+    ] {
+        if is_before_3_7 && urls.iter().any(lacks_host) {
+            require(setting, &format!("use only URLs with a host and a port in --{setting}"));
+        }
+    }
+
     changes
 }
 
@@ -248,6 +307,44 @@ mod tests {
         ] {
             assert_eq!(advice(flag, &[], accepts), [""; 0]);
             assert_eq!(advice(flag, &[], refuses).len(), 1, "{flag}");
+        }
+    }
+
+    /// The check approved `--log-level=warning`, on which etcd 3.5 and 3.6 panic.
+    #[test]
+    fn a_value_is_named_for_the_releases_that_refuse_it() {
+        let releases = [CompatVersion::V3_5, CompatVersion::V3_6, CompatVersion::V3_7];
+        for (name, value, counts) in [
+            ("log-level", "warning", [1, 1, 0]),
+            ("log-level", "WARNING", [1, 1, 0]),
+            ("log-level", "Warn", [0, 0, 0]),
+            ("log-outputs", "etcd-10:30.log", [1, 1, 1]),
+            ("log-outputs", "/var/log/100%.log", [1, 0, 0]),
+            ("log-outputs", "file:///var/log/my%20etcd-10:30.log", [0, 0, 0]),
+            ("auth-token", "jwt,priv-key=k,sign-method=EdDSA", [1, 0, 0]),
+            ("auth-token", "jwt,priv-key=k,sign-method=ES256", [0, 0, 0]),
+            ("advertise-client-urls", "unix:///run/etcd.sock", [1, 1, 0]),
+            ("advertise-client-urls", "unix://localhost:2379", [0, 0, 0]),
+            ("initial-advertise-peer-urls", "unix:peer.sock", [1, 1, 0]),
+            ("cipher-suites", "TLS_AES_128_GCM_SHA256, TLS_AES_256_GCM_SHA384", [1, 1, 1]),
+        ] {
+            let variable = crate::table::variable_name(name);
+            let changes = releases.map(|release| advice("", &[(&variable, value)], release));
+
+            assert_eq!(changes.each_ref().map(Vec::len), counts, "{name}={value}");
+            assert!(changes.iter().flatten().all(|text| text.contains(name)), "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn etcd_3_5_needs_a_public_key_in_pkix_form() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let flag = format!("--auth-token=jwt,sign-method=RS256,pub-key={}", file.path().display());
+
+        for (label, count) in [("RSA PUBLIC KEY", 1), ("PUBLIC KEY", 0)] {
+            std::fs::write(&file, format!("-----BEGIN {label}-----\n")).unwrap();
+            assert_eq!(advice(&flag, &[], CompatVersion::V3_5).len(), count, "{label}");
+            assert_eq!(advice(&flag, &[], CompatVersion::V3_6), [""; 0]);
         }
     }
 
