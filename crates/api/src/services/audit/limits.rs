@@ -3,6 +3,7 @@
 //! | Class | Counted per | Burst | Then |
 //! |---|---|---|---|
 //! | Action | IP address and method | 1,000 | One per second |
+//! | Deletion by root | IP address and method | 1,000 | One per second |
 //! | Failure | IP address and method | 1,000 | One per second |
 //! | Interruption | IP address and method | 1,000 | One per second |
 //! | Refusal | IP address | 1 | One per minute |
@@ -25,6 +26,7 @@ const MAX_SOURCES: usize = 64;
 const REPORT_DELAY: Duration = Duration::from_secs(60);
 
 static ACTIONS: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
+static ROOT_DELETIONS: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
 static FAILURES: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
 static INTERRUPTIONS: Mutex<Limiter> = Mutex::new(Limiter::new(1000, Duration::from_secs(1)));
 static REFUSALS: Mutex<Limiter> = Mutex::new(Limiter::new(1, Duration::from_secs(60)));
@@ -33,6 +35,8 @@ static REFUSALS: Mutex<Limiter> = Mutex::new(Limiter::new(1, Duration::from_secs
 pub(super) enum Class {
     Unlimited,
     Action,
+    /// Root has or may have deleted a range. No other user can use up this limit.
+    RootDeletion,
     /// The action has certainly had no effect. Such calls must not use up the limit of those that had one.
     Failure,
     /// The action may have had an effect. Any user can cause such calls with a short deadline, even without permission.
@@ -46,6 +50,9 @@ pub(super) fn admit(class: Class, address: Option<SocketAddr>, method: &str) -> 
     let (limiter, method, message) = match class {
         Class::Unlimited => return true,
         Class::Action => (&ACTIONS, Some(method.to_owned()), "dropped records of client actions"),
+        Class::RootDeletion => {
+            (&ROOT_DELETIONS, Some(method.to_owned()), "dropped records of deletions by root")
+        }
         Class::Failure => (&FAILURES, Some(method.to_owned()), "dropped records of failed client actions"),
         Class::Interruption => {
             (&INTERRUPTIONS, Some(method.to_owned()), "dropped records of interrupted client actions")

@@ -6,7 +6,8 @@
 //! - A record is built from named fields of the request ([`targets`]), so it never holds a value, a password or a token.
 //! - The caller is identified before the action, which may delete the caller or disable authentication.
 //! - An [`Action`] that is dropped still writes its record, because a proposal outlives a call that has timed out.
-//! - Only those actions of an authenticated root that have or may have succeeded bypass the [`limits`].
+//! - Only those actions of an authenticated root that have or may have succeeded bypass the [`limits`]. Its deletions of
+//!   ranges do not, because applications that run as root make them all the time.
 //! - The address is that of the connection, so all clients of a proxy share one limit. `X-Forwarded-For` is ignored,
 //!   because any client can set it.
 //!
@@ -200,7 +201,8 @@ impl Caller {
     }
 
     fn class_of_failure(&self, subject: &Subject, error: &Error) -> Class {
-        let is_denied = matches!(error, Error::PermissionDenied | Error::AuthOldRevision);
+        // `AuthOldRevision` is no refusal. The client logs in again, and repeats the call.
+        let is_denied = matches!(error, Error::PermissionDenied);
 
         match (self.standing, subject) {
             (Standing::Unknown, _) => Class::Refusal,
@@ -214,6 +216,10 @@ impl Caller {
     }
 
     fn write(&self, class: Class, target: &Target, result: &str) {
+        let class = match class {
+            Class::Unlimited if target.is_range_deletion => Class::RootDeletion,
+            _ => class,
+        };
         let (level, message) = match class {
             Class::Refusal => (Level::Warn, "client action refused"),
             _ => (Level::Info, "client action"),

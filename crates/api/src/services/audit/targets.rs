@@ -17,11 +17,13 @@ pub(in crate::services) struct Target {
     fields: Vec<(&'static str, Value<'static>)>,
     /// Whether the start of the action is recorded too.
     pub(super) is_download: bool,
+    /// Whether it only deletes ranges that do not begin at a quota rule.
+    pub(super) is_range_deletion: bool,
 }
 
 impl Target {
     fn download() -> Self {
-        Self { fields: Vec::new(), is_download: true }
+        Self { is_download: true, ..Self::default() }
     }
 
     fn with(mut self, name: &'static str, value: impl Into<Value<'static>>) -> Self {
@@ -195,7 +197,9 @@ impl Writes {
         let range_end = ends.max_by_key(|end| (end == TO_LAST_KEY, end.clone())).unwrap_or_default();
         let operation = if writes.iter().any(|write| write.range_end.is_some()) { "delete" } else { "put" };
 
-        Target::default().with("operation", operation).range(key, &range_end).with("operations", writes.len())
+        let target =
+            Target { is_range_deletion: writes.iter().all(Write::is_range_deletion), ..Target::default() };
+        target.with("operation", operation).range(key, &range_end).with("operations", writes.len())
     }
 }
 
@@ -231,10 +235,15 @@ impl<'a> Write<'a> {
         }
     }
 
+    fn is_range_deletion(&self) -> bool {
+        self.range_end.is_some() && !is_rule_key(self.key)
+    }
+
     fn target(self) -> Target {
+        let target = Target { is_range_deletion: self.is_range_deletion(), ..Target::default() };
         match self.range_end {
-            Some(end) => Target::default().with("operation", "delete").range(self.key, end),
-            None => Target::default().with("operation", "put").key("key", self.key),
+            Some(end) => target.with("operation", "delete").range(self.key, end),
+            None => target.with("operation", "put").key("key", self.key),
         }
     }
 }

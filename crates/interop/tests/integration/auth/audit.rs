@@ -315,6 +315,69 @@ fn only_root_is_not_limited_and_dropped_records_are_counted() -> anyhow::Result<
     })
 }
 
+/// An application that ran as root wrote a record for each of its deletions, and could fill the disk.
+#[test]
+fn deletions_by_root_are_limited_and_hide_no_other_action() -> anyhow::Result<()> {
+    const RANGES: usize = 100;
+    const ROUNDS: usize = 15;
+
+    let mut member = start(&[])?;
+    enable_auth(&member)?;
+    let (root, tenant) = (log_in(&member, "root")?, log_in(&member, "tenant")?);
+    let prefixes = Vec::from_iter((0..RANGES).map(|number| format!("/app/{number:02}")));
+    let puts = Vec::from_iter(prefixes.iter().map(|prefix| json!({"request_put": put(prefix)})));
+    let deletion = |prefix: &String| json!({"request_delete_range": range(prefix, &format!("{prefix}~"))});
+    let deletions = Vec::from_iter(prefixes.iter().map(deletion));
+    let delete_as = |token: &str| {
+        call(&member, token, "kv/txn", json!({"success": puts}))?;
+        call(&member, token, "kv/txn", json!({"success": deletions}))
+    };
+
+    for _ in 0..ROUNDS {
+        delete_as(&root)?;
+    }
+    let recorded = actions(&member, "/Txn").as_array().map_or(0, Vec::len);
+    assert!((1000..RANGES * ROUNDS).contains(&recorded), "{recorded}");
+
+    delete_as(&tenant)?;
+    for _ in 0..RANGES / 2 {
+        call(&member, &root, "kv/txn", json!({"success": [{"request_put": put("__retcd/quota/a")}]}))?;
+        let rules = range("__retcd/quota/", "__retcd/quota0");
+        call(&member, &root, "kv/txn", json!({"success": [{"request_delete_range": rules}]}))?;
+    }
+    assert_eq!(actions(&member, "/Txn").as_array().map_or(0, Vec::len), recorded + 2 * RANGES);
+
+    member.stop()?;
+    let reports = said(&member, "dropped records of deletions by root");
+    let dropped: u64 = reports.iter().filter_map(|record| record["dropped"].as_u64()).sum();
+    assert_eq!(recorded + dropped as usize, RANGES * ROUNDS);
+    Ok(())
+}
+
+/// A token from before a change of users took the one refusal that is recorded for its address in a minute.
+#[test]
+fn an_outdated_token_is_no_refusal() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let key = dir.path().join("key");
+    std::fs::write(&key, "a secret that signs the tokens")?;
+    let member = start(&[&format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display())])?;
+    enable_auth(&member)?;
+    let outdated = log_in(&member, "tenant")?;
+    call(&member, &log_in(&member, "root")?, "auth/role/add", json!({"name": "other"}))?;
+
+    let deletion = range("/app/", "/app0");
+    let txn = json!({"success": [{"request_delete_range": deletion}]});
+    for (path, body) in [("kv/deleterange", deletion), ("kv/txn", txn)] {
+        let (_, answer) = send(&member, &outdated, path, body)?;
+        ensure!(String::from_utf8_lossy(&answer).contains("revision of auth store is old"), "{path}");
+    }
+    send(&member, &log_in(&member, "tenant")?, "kv/deleterange", range("/a", "/z"))?;
+
+    let results: Value = said(&member, REFUSAL).iter().map(|record| record["result"].clone()).collect();
+    assert_eq!(results, json!(["etcdserver: permission denied"]));
+    Ok(())
+}
+
 /// Nine transactions that failed used up the limit, and the deletion that followed left no record.
 #[test]
 fn failed_calls_do_not_hide_a_deletion() -> anyhow::Result<()> {
