@@ -31,6 +31,23 @@ pub fn printable(text: &str) -> String {
     out
 }
 
+/// Replaces the characters that a terminal would not show as text by `\u` escapes, in a JSON document. JSON itself
+/// requires that only for ASCII control characters. The document keeps its meaning.
+pub fn printable_json(json: impl AsRef<str>) -> String {
+    let mut out = String::new();
+    for character in json.as_ref().chars() {
+        // An ASCII control character can only be whitespace between two tokens.
+        if character < ' ' || gotext::is_printable(character) {
+            out.push(character);
+        } else {
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                let _ = write!(out, "\\u{unit:04x}");
+            }
+        }
+    }
+    out
+}
+
 /// Converts bytes to a string, replacing invalid UTF-8 with U+FFFD.
 pub fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -105,6 +122,12 @@ fn double_quoted(text: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_shows_no_character_that_controls_a_terminal() {
+        let json = "{\"é 世\\n\":\"\u{9b}2K\u{202e}\u{7f}\u{e0001}\"}\n";
+        assert_eq!(printable_json(json), "{\"é 世\\n\":\"\\u009b2K\\u202e\\u007f\\udb40\\udc01\"}\n");
+    }
 
     #[test]
     fn words_of_a_line() {

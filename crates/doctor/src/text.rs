@@ -10,6 +10,7 @@ use crate::finding::{Finding, Level};
 use crate::observed::Observed;
 use crate::report::Report;
 use crate::state::State;
+use cli::text::printable_json;
 
 /// Formats a report as text: whether the cluster accepts writes, one block per root cause, then a summary.
 pub fn report(report: &Report) -> String {
@@ -88,7 +89,7 @@ fn verdict(report: &Report) -> String {
 
 /// Formats a report as one line of JSON.
 pub fn json(report: &Report) -> String {
-    serde_json::to_string(report).expect("a report can be serialized") + "\n"
+    printable_json(serde_json::to_string(report).expect("a report can be serialized")) + "\n"
 }
 
 /// Formats a report and all its observations as JSON.

@@ -4,11 +4,12 @@ use std::fmt;
 
 use super::{Member, Product, Status};
 use crate::text::plain;
+use cli::text::printable_json;
 
 impl Status {
     /// Formats the status as one line of JSON.
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("a status can be serialized") + "\n"
+        printable_json(serde_json::to_string(self).expect("a status can be serialized")) + "\n"
     }
 
     fn write_rollback(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

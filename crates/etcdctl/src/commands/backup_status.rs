@@ -4,6 +4,7 @@
 
 use cli::print::table;
 use cli::text::printable;
+use cli::text::printable_json;
 use client::proto::retcdpb::{BackupStatusRequest, BackupStatusResponse};
 use gotext::json_string;
 use gotext::json_writer::{Object, array};
@@ -41,7 +42,7 @@ pub async fn status(session: &mut Session) -> Result<(), Failure> {
     let failed = failed.into_iter().map(|(endpoint, error)| Report::failed(endpoint, &error));
     let reports: Vec<_> = answered.chain(failed).collect();
     if is_json {
-        say(format!("[{}]", reports.iter().map(Report::json).collect::<Vec<_>>().join(",")));
+        say(printable_json(array(reports.iter().map(Report::json))));
         for report in reports.iter().filter(|report| !report.has_answered) {
             eprintln!("{}: {}", report.endpoint, explain(&report.status.errors.join("; ")));
         }

@@ -235,7 +235,7 @@ async fn find_id(client: &Client, argument: &str) -> Result<Result<u64, String>,
     };
     let named = named(&members, argument)?;
     if number.is_err() && named.is_none() {
-        let names: Vec<_> = members.iter().map(|member| &member.name[..]).collect();
+        let names: Vec<_> = members.iter().map(|member| cli::text::printable(&member.name)).collect();
         advice::say(&format!("No member is called {argument:?}. The members are: {}", names.join(", ")));
     }
     Ok(named.map_or(number, |member| Ok(member.id)))

@@ -1,5 +1,6 @@
 //! `member safe-to-stop`: says whether the cluster can do without a member now.
 
+use cli::text::printable_json;
 use cli::{FlagSpec, Kind};
 use doctor::gather::probe;
 use doctor::state::{Action, Cluster, Member, Obstacle, Risks};
@@ -58,7 +59,7 @@ pub async fn safe_to_stop(session: &mut Session) -> Result<(), Failure> {
             "blockers": blockers,
             "unchecked": unchecked,
         });
-        say(verdict.to_string());
+        say(printable_json(verdict.to_string()));
     } else {
         say(cluster.writes().text);
         blockers.iter().for_each(|blocker| say(format!("Blocker: {}", blocker.text)));

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use backend::{Backend, BucketId, View, schema};
 use bytes::Bytes;
-use cli::text::printable;
+use cli::text::{printable, printable_json};
 use env::{DirEntry, Disk, OpenMode};
 use gotext::json_writer::{Object, array};
 use gotext::{counted, size};
@@ -49,7 +49,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let report = check(files::disk(), &files, super::timeout(flags))?;
     write_stdout(&match format {
         Format::Simple => crate::program::as_invoked(&report.to_text()),
-        Format::Json => report.to_json(),
+        Format::Json => printable_json(report.to_json()),
         _ => {
             return Err(Failure::new(
                 crate::failure::BAD_FEATURE,

@@ -11,6 +11,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use backend::{BucketId, schema};
+use cli::text::printable_json;
 use env::Disk;
 use gotext::json_writer::{Object, array};
 use prost::Message as _;
@@ -55,7 +56,7 @@ pub fn run_wal(invocation: &Invocation) -> Result<(), Failure> {
 fn to_stdout(dump: impl FnOnce(Sink<'_>) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut out = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     let gone = |error| exit_on_output_error(&error);
-    let result = dump(&mut |line| writeln!(out, "{line}").map_err(gone));
+    let result = dump(&mut |line| writeln!(out, "{}", printable_json(line)).map_err(gone));
     out.flush().map_err(gone)?;
     result
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use backup::records::{self, DESTINATION_FILE, Destination, ORIGIN_FILE, Origin, Parent};
 use cli::progress::Watched;
-use cli::text::shell_word;
+use cli::text::{printable_json, shell_word};
 use env::{Disk, OpenMode, small_file};
 use gotext::json_string;
 use gotext::json_writer::{Object, array};
@@ -59,7 +59,11 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     crate::log::silence();
     restore.run_with(files::disk(), || Ok(&job))?;
     let report = job.report.borrow();
-    write_stdout(&if format == Format::Json { job.json(&report) } else { as_invoked(&job.text(&report)) });
+    write_stdout(&if format == Format::Json {
+        printable_json(job.json(&report))
+    } else {
+        as_invoked(&job.text(&report))
+    });
     match report.severity() {
         Severity::Note => Ok(()),
         Severity::Doubt | Severity::Loss => Err(Failure { code: INCOMPLETE, text: None }),

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use cli::size::Size;
+use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
 use env::OpenMode;
 use scratch::{Scratch, Space};
@@ -97,7 +98,8 @@ impl Prepared {
 
     /// Prints the report, and returns its exit status.
     pub fn finish(self, report: &Report) -> Result<(), Failure> {
-        let text = if self.format == Format::Json { report.json() } else { report.to_string() };
+        let text =
+            if self.format == Format::Json { printable_json(report.json()) } else { report.to_string() };
         cli::progress::clear();
         // Writing to a closed pipe ends the process.
         drop(self);

@@ -10,7 +10,7 @@ mod rules;
 use std::time::{Duration, Instant};
 
 use cli::size::Size;
-use cli::text::shell_word;
+use cli::text::{printable_json, shell_word};
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::etcdserverpb as pb;
 use client::proto::mvccpb::KeyValue;
@@ -91,7 +91,7 @@ pub async fn set(session: &mut Session) -> Result<(), Failure> {
     match (format, listed) {
         (Format::Json, _) => {
             let shown = listed.map_or_else(|| Listed::uncounted(rule.clone()).json(), Listed::json);
-            say(json!({"rule": shown, "members": members.json()}).to_string());
+            say(printable_json(json!({"rule": shown, "members": members.json()}).to_string()));
         }
         (_, Some(listed)) => say(format!("Current use: {}", listed.usage())),
         (_, None) => {}
@@ -137,7 +137,7 @@ pub async fn list(session: &mut Session) -> Result<(), Failure> {
         Format::Json => {
             let mut shown = listing.json();
             shown["members"] = members.json();
-            say(shown.to_string());
+            say(printable_json(shown.to_string()));
         }
         _ if listing.is_empty() => say("There are no quota rules."),
         Format::Table => say(listing.table().trim_end()),

@@ -18,6 +18,7 @@ mod schedule;
 pub mod undo;
 mod write;
 
+use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::retcdpb::BackupReadRequest;
 use client::with_prefix;
@@ -89,7 +90,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let done = written.keys;
     if is_json {
         let object = Object::new().raw("revision", then.revision).raw("dryRun", consent == Consent::DryRun);
-        say(plan.add_json_fields(object).raw("reverted", done).end());
+        say(printable_json(plan.add_json_fields(object).raw("reverted", done).end()));
     } else if total == 0 && !plan.skipped.is_empty() {
         say(format!("Nothing can be reverted: skipped {}.", count_keys(plan.skipped.len())));
     } else if total == 0 {

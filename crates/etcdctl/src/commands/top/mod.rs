@@ -9,6 +9,7 @@ mod table;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
 use top::{Cluster, Column, Grouping, Query, Report};
 
@@ -120,7 +121,7 @@ pub async fn top(session: &mut Session) -> Result<(), Failure> {
     report.sort_by(view.sort);
     if format == Format::Json {
         report.rows.truncate(limit);
-        say(serde_json::to_string(&report).map_err(|error| Failure::new(ERROR, error))?);
+        say(printable_json(serde_json::to_string(&report).map_err(|error| Failure::new(ERROR, error))?));
     } else {
         say(table::printed(&report, view.sort, limit, cli::terminal::columns()).join("\n"));
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cli::progress::Progress;
+use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
 use gotext::json_writer::Object;
 use history::{Action, Cause, Change, Findings, Purpose, Query, Revisions, Row, Shown, escaped};
@@ -161,7 +162,7 @@ impl Printer {
                 object = object.raw(name, value.end());
             }
         }
-        self.line(&object.end());
+        self.line(&printable_json(object.end()));
         Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use cli::text::printable_json;
 use gotext::json_string;
 use gotext::json_writer::{Object, array};
 use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, count_keys, escaped};
@@ -40,7 +41,7 @@ pub struct Report<'a> {
 impl Report<'_> {
     /// Returns the exit status of the search.
     pub fn print(&self, is_json: bool) -> Result<(), Failure> {
-        write_stdout(&(if is_json { self.json() } else { self.text() } + "\n"));
+        write_stdout(&(if is_json { printable_json(self.json()) } else { self.text() } + "\n"));
         match self.findings.coverage.problems.is_empty() {
             true => Ok(()),
             false => Err(Failure { code: INCOMPLETE, text: None }),

@@ -3,6 +3,7 @@
 use backup::PlanError;
 use backup::restore::RestoreError;
 use backup::store::StoreError;
+use cli::text::printable_json;
 use gotext::json_string;
 use gotext::json_writer::{Object, array};
 
@@ -150,7 +151,11 @@ pub fn run(
     match command() {
         Ok(Report { text, json, errors }) => {
             let json = if errors.is_empty() { json } else { json.raw("errors", texts(&errors)) };
-            write_stdout(&if is_json { json.end() + "\n" } else { crate::program::as_invoked(&text) });
+            write_stdout(&if is_json {
+                printable_json(json.end()) + "\n"
+            } else {
+                crate::program::as_invoked(&text)
+            });
             if errors.is_empty() { Ok(()) } else { Err(Failure::error(errors.join("\nError: "))) }
         }
         Err(Refusal { reason, failure }) if is_json => {

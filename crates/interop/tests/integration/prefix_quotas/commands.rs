@@ -46,6 +46,36 @@ fn says(ran: Ran, code: i32, texts: &[&str]) -> anyhow::Result<Ran> {
     Ok(ran)
 }
 
+/// Names and keys from the cluster reached the terminal with characters that clear it or reverse the writing direction.
+#[test]
+fn json_and_hints_escape_the_characters_that_control_a_terminal() -> anyhow::Result<()> {
+    const ODD: &str = "a\u{9b}2K\u{202e}\u{7f}";
+
+    let dir = tempfile::tempdir()?;
+    let mut member = Member::prepare(&subject(), &["--name", ODD], dir.path())?;
+    member.add_args(&[&format!("--initial-cluster={ODD}=http://{}", member.peer_authority())]);
+    member.run()?;
+
+    let mut outputs = vec![
+        run(&member, &["quota", "set", ODD, "--max-keys=1", "-w=json"])?,
+        run(&member, &["quota", "list", "-w=json"])?,
+        try_run(&member, &["member", "remove", "nobody"])?.stderr,
+    ];
+    assert_eq!(listing(&member)?["members"][0]["name"], ODD);
+
+    member.stop()?;
+    for (kind, path) in [("db", "member/snap/db"), ("wal", "member/wal")] {
+        let path = member.data_dir().join(path);
+        let utl = Utl { program: retcd_binary("etcdutl") };
+        outputs.push(utl.run(member.dir(), &["dump", kind, &path.to_string_lossy()])?.stdout);
+    }
+
+    for output in outputs {
+        ensure!(output.contains("202e") && !output.contains(['\u{9b}', '\u{202e}', '\u{7f}']), "{output:?}");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_rule_is_set_listed_and_deleted() -> anyhow::Result<()> {
     let member = Member::start(&subject(), &["--quota-backend-bytes", "100000000"])?;

@@ -28,6 +28,7 @@ use std::io::IsTerminal as _;
 use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Selector};
 use choice::Answer;
 use cli::progress::Watched;
+use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
 use cluster::Cluster;
 use etcdutl::offline::history_report::choice_flags;
@@ -363,7 +364,7 @@ impl Undo {
         }
         if self.is_json {
             let start = wal_record.unwrap_or(Object::new().text("revisions", revisions.to_string()));
-            say(summary::json(start, &plan, self.consent == Consent::DryRun, &written));
+            say(printable_json(summary::json(start, &plan, self.consent == Consent::DryRun, &written)));
         } else {
             say(summary::text(&plan, &self.scope, is_confirmed.then_some(&written)));
         }
