@@ -163,4 +163,7 @@ LOSSES_AGAINST_ETCD = [
 ]
 
 # The changelog must name each of these. Empty the list after a release.
-LOSSES_AGAINST_LAST_RELEASE: list[AcceptedLoss] = []
+LOSSES_AGAINST_LAST_RELEASE = [
+    # A cut-off member refuses a write after a growing delay, so that a client with one endpoint keeps its attempts.
+    AcceptedLoss([*SHORT_CUTS, events.LONG_CUT], [Measure.SLOWEST_CALL, Measure.LONGEST_PAUSE]),
+]

@@ -9,7 +9,6 @@
 //!
 //! - It releases each connection that has needed a leader, so that a load balancer can choose another member.
 //! - It ends the renewal streams of the known clients.
-//! - It refuses their writes with hardly any delay.
 //!
 //! Watches stay, as in etcd. A quiet watch could resume elsewhere only after a progress notification, which programs take for
 //! an event. So a connection is not released while it carries a waiting Lock or Campaign, or a watch or Observe that does not
@@ -42,9 +41,7 @@ const REASON: &str = "etcdserver: this member has no leader and cannot reach a q
 /// The delay before a refusal is short at first, when clients move, and grows with the age of the isolation.
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const AGE_DIVISOR: u32 = 8;
-/// How often the known clients try a call.
-const CLIENT_ATTEMPTS: u32 = 100;
-/// With this limit, the attempts last for more than five minutes.
+/// With this limit, a client's 100 attempts at a call last for more than five minutes.
 const MAX_CALL_DELAY: Duration = Duration::from_secs(5);
 /// Clients open a stream again without a limit, and log in for each.
 const MAX_STREAM_DELAY: Duration = Duration::from_secs(2);
@@ -194,8 +191,6 @@ enum Kind {
     /// Clients repeat it after any `Unavailable`.
     Read,
     Login,
-    /// A Put, DeleteRange or Txn. etcd fails it after the request timeout, whatever its deadline.
-    Write,
     /// Clients repeat it only after [`NOT_PROCESSED`].
     Other,
 }
@@ -214,9 +209,16 @@ impl Kind {
             path::LEASE_LEASES => None,
             path::RANGE | path::LEASE_TIME_TO_LIVE => Some(Self::Read),
             path::AUTHENTICATE => Some(Self::Login),
-            path::PUT | path::DELETE_RANGE | path::TXN => Some(Self::Write),
             _ if SERVICES.iter().any(|service| method.starts_with(service)) => Some(Self::Other),
             _ => None,
+        }
+    }
+
+    /// Returns the delay before a refusal, in an isolation of this age.
+    fn delay(self, age: Duration) -> Duration {
+        match self {
+            Self::Login => growing_delay(age, MAX_STREAM_DELAY),
+            Self::Read | Self::Other => growing_delay(age, MAX_CALL_DELAY),
         }
     }
 }
@@ -251,24 +253,14 @@ impl Redirect {
         access::touch_token(member, context);
 
         // The call is refused even if the isolation ends meanwhile, because its client may have canceled it.
-        let delay = match self.kind {
-            Kind::Write if isolation.is_confirmed() => write_delay(member.config().request_timeout),
-            Kind::Login => growing_delay(age, MAX_STREAM_DELAY),
-            Kind::Read | Kind::Write | Kind::Other => growing_delay(age, MAX_CALL_DELAY),
-        };
-        isolation.pause(within_deadline(delay, time_left)).await;
+        isolation.pause(within_deadline(self.kind.delay(age), time_left)).await;
 
         let message = if self.kind == Kind::Read { REASON } else { NOT_PROCESSED };
         Err(isolation.refuse(message))
     }
 }
 
-/// Returns the delay with which all attempts at a write last as long as its one attempt in etcd.
-fn write_delay(request_timeout: Duration) -> Duration {
-    request_timeout / CLIENT_ATTEMPTS
-}
-
-/// Returns the delay of any other call, or of a stream, in an isolation of this age.
+/// Returns the delay of a call or a stream in an isolation of this age.
 fn growing_delay(age: Duration, max_delay: Duration) -> Duration {
     (age / AGE_DIVISOR).clamp(MIN_DELAY, max_delay)
 }
@@ -318,6 +310,7 @@ mod tests {
 
     /// Returns how long Go's client keeps trying a member that refuses every attempt, from the start of its isolation.
     fn lifetime(deadline: Option<Duration>, delay: impl Fn(Duration) -> Duration) -> Duration {
+        const CLIENT_ATTEMPTS: u32 = 100;
         const CLIENT_BACKOFF: Duration = Duration::from_millis(25);
 
         let attempt = |age: Duration, _| {
@@ -327,29 +320,20 @@ mod tests {
         (0..CLIENT_ATTEMPTS).fold(Duration::ZERO, attempt)
     }
 
+    /// Writes once had a shorter delay. With a deadline of 60 seconds they failed after 10, whereas on etcd they succeed.
     #[test]
     fn a_client_with_one_endpoint_does_not_run_out_of_attempts() {
-        let delay = |age| growing_delay(age, MAX_CALL_DELAY);
-        for seconds in 1..=300 {
-            let deadline = Duration::from_secs(seconds);
-            let percent = if deadline <= MAX_UNCONFIRMED_TIME_LEFT { 100 } else { 93 };
-            assert!(lifetime(Some(deadline), delay) >= deadline * percent / 100, "{deadline:?}");
-        }
-        assert!(lifetime(None, delay) > Duration::from_secs(340));
-    }
-
-    #[test]
-    fn the_attempts_at_a_write_last_at_least_as_long_as_one_attempt_in_etcd() {
-        // With an election timeout of 25 seconds, the shorter delays near a deadline use up the last attempts.
-        for (seconds, percent) in [(5, 100), (7, 100), (15, 100), (55, 95)] {
-            let request_timeout = Duration::from_secs(seconds);
-            let delay = |_| write_delay(request_timeout);
-            assert!(lifetime(None, delay) >= request_timeout, "{request_timeout:?}");
-
-            for deadline in (1..=300).map(Duration::from_secs) {
-                let least = deadline.min(request_timeout) * percent / 100;
-                assert!(lifetime(Some(deadline), delay) >= least, "{request_timeout:?}, {deadline:?}");
+        for method in [path::RANGE, path::PUT, path::DELETE_RANGE, path::TXN, path::LEASE_GRANT, path::LOCK] {
+            let delay = |age| Kind::of(method).unwrap().delay(age);
+            for seconds in 1..=300 {
+                let deadline = Duration::from_secs(seconds);
+                let percent = if deadline <= MAX_UNCONFIRMED_TIME_LEFT { 100 } else { 93 };
+                assert!(
+                    lifetime(Some(deadline), delay) >= deadline * percent / 100,
+                    "{method}, {deadline:?}"
+                );
             }
+            assert!(lifetime(None, delay) > Duration::from_secs(340), "{method}");
         }
     }
 
@@ -376,16 +360,6 @@ mod tests {
 
         probe.isolation.set(false);
         assert_eq!(probe.was_confirmed.get(), Some(&false));
-    }
-
-    #[test]
-    fn only_the_calls_that_etcd_fails_after_one_request_timeout_are_writes() {
-        for method in [path::PUT, path::DELETE_RANGE, path::TXN] {
-            assert_eq!(Kind::of(method), Some(Kind::Write), "{method}");
-        }
-        for method in [path::LOCK, path::LEASE_GRANT, path::COMPACT] {
-            assert_eq!(Kind::of(method), Some(Kind::Other), "{method}");
-        }
     }
 
     #[test]
