@@ -155,8 +155,6 @@ LOSSES_BY_CHANCE = [
 
 # COMPAT.md must list each of these.
 LOSSES_AGAINST_ETCD = [
-    # Space recovery compacts history, and watchers that lag behind must list again.
-    AcceptedLoss([events.FULL_QUOTA], [Measure.ENDED_WATCHES]),
     # The last member ends its streams earlier than etcd, so the clients' pauses between attempts have grown longer.
     AcceptedLoss([events.FULL_RESTART], [Measure.RECOVERY], (Route.HAPROXY,)),
     AcceptedLoss([events.FULL_RESTART], [Measure.RECOVERY], programs=(Program.NODE,)),
@@ -166,4 +164,6 @@ LOSSES_AGAINST_ETCD = [
 LOSSES_AGAINST_LAST_RELEASE = [
     # A cut-off member refuses a write after a growing delay, so that a client with one endpoint keeps its attempts.
     AcceptedLoss([*SHORT_CUTS, events.LONG_CUT], [Measure.SLOWEST_CALL, Measure.LONGEST_PAUSE]),
+    # Without a retention, writes fail until the operator has compacted the history.
+    AcceptedLoss([events.FULL_QUOTA], [Measure.FAILED_CALLS, Measure.LONGEST_PAUSE, Measure.RECOVERY]),
 ]

@@ -376,8 +376,9 @@ pub static SETTINGS: &[Setting] = &[
          the environment variable GOMEMLIMIT, and there is no limit if neither is set."),
     row(Section::Member, "space-recovery", File::Same, Slot::Choice(at!(space_recovery), &["auto", "on", "off"]), None,
         "Automatic recovery of database space: auto, on or off. With on, the member shrinks its database file, \
-         compacts history when the data approaches the quota, and disarms the NOSPACE alarm when there is free \
-         space again. auto is like on, except that the member only shrinks its file while any member of the cluster \
+         compacts the history that --auto-compaction-retention has released when the data approaches the quota, and \
+         disarms the NOSPACE alarm when there is free space again. Without a retention it compacts nothing, except \
+         that a Kubernetes cluster counts as having one of ten minutes. auto is like on, except that the member only shrinks its file while any member of the cluster \
          runs upstream etcd. off disables all three actions. If members have different values, the most restrictive \
          value decides whether history is compacted and the alarm is disarmed."),
     row(Section::Member, "backend-checksums", File::Same, Slot::Choice(at!(backend_checksums), &["on", "off"]), None,

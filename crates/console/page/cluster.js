@@ -208,7 +208,7 @@ export function cluster(main) {
       endpoints.every((status) => status.problem && !status.denied) && h("p", { class: "note bad" }, "No member responds."),
       alive.length > 0 && !leader && h("p", { class: "note bad" }, "The cluster has no leader. Writes fail until a quorum of members is running and connected."),
       alarms.map(({ member, kind }) =>
-        h("p", { class: "note bad row" }, h("span", { class: "grow" }, kind === "NOSPACE" ? `${named(member)} raised the NOSPACE alarm, so the cluster rejects writes. Compact, defragment, then disarm the alarm.` : `${named(member)} raised the ${kind} alarm.`)),
+        h("p", { class: "note bad row" }, h("span", { class: "grow" }, kind === "NOSPACE" ? `${named(member)} raised the NOSPACE alarm, so the cluster rejects writes. Raise the quota, or delete unneeded keys, compact and defragment. Then disarm the alarm.` : `${named(member)} raised the ${kind} alarm.`)),
       ),
       alarms.length > 0 && !facts().readOnly && h("p", { class: "row end" }, h("button", { onclick: () => void disarm(alarms) }, alarms.length > 1 ? "Disarm all" : "Disarm")),
       comparison(all, leader ?? null),

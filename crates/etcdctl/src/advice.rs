@@ -113,12 +113,12 @@ static ERRORS: Table = &[
     (&["no leader endpoint given"], "None of the endpoints is the leader: list all members in --endpoints."),
     (
         &["database space exceeded"],
-        "The database has reached its quota (NOSPACE). Delete keys to free space. If the cluster has upstream etcd \
-         members, or space recovery is off, you must also compact, defragment, and run `etcdctl alarm disarm`.",
+        "The database has reached its quota (NOSPACE). Raise --quota-backend-bytes, or compact the history. Deleted \
+         keys free no space before a compaction. For the commands, run: etcdctl doctor",
     ),
     (
         &["required revision has been compacted"],
-        "That revision is already compacted, possibly by automatic space recovery. A compaction has nothing left to do. \
+        "That revision is already compacted. A compaction has nothing left to do. \
          To watch, read the current state again, and start at the revision of that response.",
     ),
     (

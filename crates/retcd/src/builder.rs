@@ -16,7 +16,7 @@ pub enum SpaceRecovery {
     /// Like `On`, but only shrinks the file while any member of the cluster runs upstream etcd.
     #[default]
     Auto,
-    /// Compacts history, shrinks the database file and disarms the NOSPACE alarm.
+    /// Compacts the history that the retention has released, shrinks the database file and disarms the NOSPACE alarm.
     On,
     /// Leaves all of that to the operator, as etcd does.
     Off,

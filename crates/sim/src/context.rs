@@ -118,7 +118,7 @@ pub(crate) struct Contact {
     pub(crate) slot: usize,
     pub(crate) release: CompatVersion,
     pub(crate) shared: Arc<Shared>,
-    pub(crate) space: server::space::Report,
+    pub(crate) space: server::space::Settings,
     pub(crate) backend: backend::Backend,
     /// Whether the member knows that its hash differs from a quorum's.
     pub(crate) is_outvoted: bool,

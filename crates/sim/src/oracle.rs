@@ -8,11 +8,10 @@
 //! - Requests: each request ID is applied at most once, and every response to a client agrees with the history.
 //! - Leases: no lease expires early.
 //! - Space recovery (automatic compaction near the quota) compacts only if the settings of every member allow it, and
-//!   only if the data has fitted into the quota at some time.
+//!   only what the retention of every member has released.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use apply::Quota;
 use bytes::Bytes;
 use mvcc::{EventKind, RevisionEvents};
 use prost::Message;
@@ -106,13 +105,11 @@ pub(crate) struct Oracle {
     pub(crate) jumps: Vec<(u64, u64)>,
     /// The time at which each revision was first applied.
     revision_times: BTreeMap<i64, u64>,
-    /// The smallest database size that space recovery has measured on any member, in bytes.
-    pub(crate) smallest_database: u64,
 }
 
 impl Oracle {
     pub(crate) fn new() -> Self {
-        Self { current: 1, compacted: -1, observed: 1, smallest_database: u64::MAX, ..Self::default() }
+        Self { current: 1, compacted: -1, observed: 1, ..Self::default() }
     }
 
     /// Returns the highest index that any member has applied.
@@ -440,23 +437,13 @@ impl Oracle {
 
     // Space recovery
 
-    /// Checks that one member's `settings` allow a compaction to `revision`, which space recovery has proposed. `quota`
-    /// is the quota of the proposing member.
-    pub(crate) fn recovers_space(
-        &self,
-        revision: i64,
-        quota: Quota,
-        settings: Settings,
-        now: u64,
-    ) -> CheckResult {
-        if settings.recovery == Recovery::Off || settings.quota != quota {
-            return Err(format!("that member has {settings:?}, but the compacting member has {quota:?}"));
-        }
-        if !quota.allows(self.smallest_database, 1) {
-            return Err(format!("the database has always been larger than the quota {quota:?}"));
+    /// Checks that one member's `settings` allow a compaction to `revision`, which space recovery has proposed.
+    pub(crate) fn recovers_space(&self, revision: i64, settings: Settings, now: u64) -> CheckResult {
+        if settings.recovery == Recovery::Off {
+            return Err(format!("that member has {settings:?}"));
         }
         let is_kept = match settings.retention {
-            None => true,
+            None => false,
             Some(Retention::Revisions(count)) => self.current - revision >= count,
             Some(Retention::Period(period)) => self.revision_times.get(&revision).is_none_or(|written| {
                 let jumped: u64 =

@@ -105,7 +105,8 @@ fn advice(code: &str, cluster: &str) -> String {
             "if clients need no old revisions, set auto-compaction-retention in spec.flags"
         }
         ("no-space" | "quota-near" | "growth", _) => {
-            "delete unneeded keys, or raise storage.size and then quota-backend-bytes in spec.flags"
+            "raise storage.size and then quota-backend-bytes in spec.flags, or delete unneeded keys and then discard the \
+             history with `etcdctl compaction REVISION` in a member's pod"
         }
         ("alarm-left", _) => {
             "in a member's pod, run `etcdctl alarm disarm` if `etcdctl alarm list` shows only NOSPACE"

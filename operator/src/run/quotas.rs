@@ -276,7 +276,8 @@ fn enforcement(answers: &[Result<QuotaListResponse, Error>]) -> Result<(), Probl
 
 fn failed(error: Error) -> Problem {
     let message = match error.is_server("mvcc: database space exceeded") {
-        true => "The NOSPACE alarm blocks storing the rules. Next: delete keys, or raise quota-backend-bytes in spec.flags"
+        true => "The NOSPACE alarm blocks storing the rules. Next: raise quota-backend-bytes in spec.flags, or delete keys \
+                 and compact the history"
             .to_owned(),
         false => format!("Cannot apply the quota rules: {error}"),
     };

@@ -999,12 +999,16 @@ fn nospace_advice_omits_completed_steps() {
         assert_eq!(found.unwrap().next, expected);
     };
     let (full, half) = (2 << 30, 1 << 30);
-    check(499, full, "etcdctl compaction --physical 500 && etcdctl defrag --cluster && etcdctl alarm disarm");
+    check(
+        499,
+        full,
+        "etcdctl compaction --physical 500 && etcdctl defrag --cluster && etcdctl alarm disarm # discards all history",
+    );
     check(500, half, "etcdctl defrag --cluster && etcdctl alarm disarm");
     check(
         500,
         full,
-        "etcdctl doctor --big-keys # compaction cannot free more space: delete keys or raise --quota-backend-bytes",
+        "etcdctl doctor --big-keys # current keys fill the quota: raise --quota-backend-bytes, or delete keys and run the doctor again",
     );
 }
 

@@ -77,11 +77,11 @@ pub static CAUSES: &[Cause] = &[
         about: "When a member's database reaches `--quota-backend-bytes`, it raises the NOSPACE alarm. Until the alarm \
                 is disarmed, the cluster accepts only reads and deletes. Writes fail with `mvcc: database space \
                 exceeded`.",
-        remedy: "Delete keys that you do not need. A cluster of only retcd members then normally recovers \
-                 automatically. If the alarm remains: (1) Compact to the current revision with `etcdctl compaction \
-                 --physical`, which discards all older revisions. (2) Run `etcdctl defrag --cluster`. (3) Run `etcdctl \
-                 alarm disarm`. Before you raise the quota, find out what filled the database with `etcdctl doctor \
-                 --big-keys --hot-keys`. The recommended maximum quota is 8 GiB.",
+        remedy: "Raise `--quota-backend-bytes` on all members, or free space: (1) Delete the keys that you do not need. \
+                 (2) Compact to the current revision with `etcdctl compaction --physical`, which discards all older \
+                 revisions. (3) Run `etcdctl defrag --cluster`. Then run `etcdctl alarm disarm`. Before you raise the \
+                 quota, find out what filled the database with `etcdctl doctor --big-keys --hot-keys`. The recommended \
+                 maximum quota is 8 GiB.",
         brings: &["quota-near", "failed-calls", "refused-writes", "holes"],
     },
     Cause {
@@ -272,9 +272,9 @@ fn free_space_commands(observed: &Observed, then: &str) -> String {
     let is_dense =
         |server: &Server<'_>| server.status.in_use_bytes as f64 > server.status.size_bytes as f64 * DENSE;
     match compacted(&servers).is_some_and(|compacted| compacted >= revision as f64) {
-        false => format!("etcdctl compaction --physical {revision} && etcdctl defrag --cluster{then}"),
+        false => format!("etcdctl compaction --physical {revision} && etcdctl defrag --cluster{then} # discards all history"),
         true if !servers.iter().all(is_dense) => format!("etcdctl defrag --cluster{then}"),
-        true => "etcdctl doctor --big-keys # compaction cannot free more space: delete keys or raise --quota-backend-bytes"
+        true => "etcdctl doctor --big-keys # current keys fill the quota: raise --quota-backend-bytes, or delete keys and run the doctor again"
             .to_owned(),
     }
 }
@@ -346,7 +346,7 @@ fn history(observed: &Observed) -> Option<Finding> {
     (compacted <= 0.0 && kept > HISTORY).then(|| {
         let text = "the revision history has never been compacted";
         let next =
-            format!("etcdctl compaction {revision} # then set --auto-compaction-retention 1h on all members");
+            format!("etcdctl compaction {revision} # discards all history; then set --auto-compaction-retention 1h on all members");
         Finding::warning("never-compacted", text, next)
             .measured(format!("{revision} revisions"), format!("{HISTORY:.0} without a compaction"))
     })

@@ -216,8 +216,8 @@ pub async fn full(stage: &Stage) -> anyhow::Result<()> {
     stage.seen("Writes work again.");
     if play.runs_own_program(leader) {
         stage.say(
-            "A cluster of only retcd members normally recovers automatically. This lesson disabled automatic \
-             recovery with --space-recovery=off.",
+            "A cluster of only retcd members normally needs only step 1, and then shrinks its files and disarms the \
+             alarm itself. This lesson disabled that with --space-recovery=off.",
         );
     }
     Ok(())

@@ -82,9 +82,8 @@ pub(crate) fn start(
     if let Some(retention) = options.auto_compaction {
         workers.spawn_on(0, move || compact(own, retention));
     }
-    let (own, recovery, is_history_kept) =
-        (node.clone(), options.space_recovery, options.auto_compaction.is_some());
-    workers.spawn_on(0, move || space::watch(own, recovery, is_history_kept));
+    let own = node.clone();
+    workers.spawn_on(0, move || space::watch(own));
     let own = node.clone();
     workers.spawn_on(0, move || prefix_quotas::run(own));
     let own = node.clone();

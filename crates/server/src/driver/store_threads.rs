@@ -127,8 +127,7 @@ impl BackendSignal {
     }
 
     /// Commits the database on the calling thread if the buffered writes exceed 1/16 of `quota`. The quota check does
-    /// not see buffered writes, so a burst could otherwise grow the database to several times a small quota. After a
-    /// restart, space recovery would then assume that the quota is misconfigured, and refuse to compact.
+    /// not see buffered writes, so a burst could otherwise grow the database to several times a small quota.
     pub(crate) fn limit_overshoot(&self, quota: apply::Quota) {
         if let apply::Quota::Bytes(limit) = quota
             && self.state.entry_bytes.load(Relaxed) as u64 > limit / QUOTA_DIVISOR

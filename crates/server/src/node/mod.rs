@@ -137,9 +137,8 @@ pub(crate) struct Inner {
     pub fast_lease_keep_alive: bool,
     /// Whether to reject membership changes that would cause a loss of quorum (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
-    /// The information that this member gives its peers so that they can coordinate automatic recovery of database
-    /// space (`--space-recovery`).
-    pub space_report: Mutex<space_report::Report>,
+    /// The settings of space recovery at startup.
+    space_settings: space_report::Settings,
     revocation_pace: RevocationPace,
     write_pace: WritePace,
     /// Handles backup requests, if continuous backup is configured.
@@ -340,7 +339,7 @@ impl Node {
             strict_reconfig_check: options.strict_reconfig_check,
             // `lowest_bytes` starts at `u64::MAX`, which tells the peers that this member has not observed any growth
             // of the database yet.
-            space_report: Mutex::new(space_report::Report { settings, lowest_bytes: u64::MAX }),
+            space_settings: settings,
             revocation_pace: RevocationPace::default(),
             write_pace: WritePace::default(),
             backups,
@@ -665,17 +664,9 @@ impl Node {
         &*self.inner.common.clock
     }
 
-    /// Returns the information that this member gives its peers so that they can coordinate automatic recovery of
-    /// database space (`--space-recovery`).
-    pub(crate) fn space_report(&self) -> space_report::Report {
-        let mut report = *self.inner.space_report.lock();
-        let quota = self.quota();
-        if report.settings.quota != quota {
-            // The quota has changed since the report was stored. Report the new quota, and reset `lowest_bytes` to
-            // `u64::MAX`, which means that no growth of the database has been observed under that quota yet.
-            (report.settings.quota, report.lowest_bytes) = (quota, u64::MAX);
-        }
-        report
+    /// Returns the current settings of space recovery, which this member also reports to its peers.
+    pub(crate) fn space_settings(&self) -> space_report::Settings {
+        space_report::Settings { quota: self.quota(), ..self.inner.space_settings }
     }
 
     /// Returns the current backend quota.

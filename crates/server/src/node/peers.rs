@@ -312,7 +312,7 @@ impl Handler for PeerSide {
     }
 
     fn space_settings(&self) -> Option<String> {
-        let known = self.node().map_or(Known::Unreported, |node| Known::Retcd(node.space_report()));
+        let known = self.node().map_or(Known::Unreported, |node| Known::Retcd(node.space_settings()));
         Some(known.to_string())
     }
 

@@ -1,9 +1,14 @@
 //! What members tell each other about space recovery, and its text form.
 //!
 //! ```text
-//! recovery=auto quota=2147483648 retention=none lowest=20480
+//! recovery=auto quota=2147483648 retention=3600000ms lowest=18446744073709551615
 //! ```
-//! `quota` is in bytes, -1 for none. `retention` is `none`, `<count>rev` or `<milliseconds>ms`. Unknown keys are ignored.
+//! `quota` is in bytes, -1 for none. `retention` is `<count>rev` or `<milliseconds>ms`. Unknown keys are ignored.
+//!
+//! Release 0.9.0 must understand the text during a rolling upgrade:
+//! - It writes `retention=none`, but takes that as permission to compact all history. So a member without a retention
+//!   writes the highest possible count.
+//! - It requires `quota` and `lowest`. The highest possible `lowest` tells it that the sender has seen no growth of the data.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +17,9 @@ use apply::Quota;
 
 use crate::options::{Recovery, Retention};
 
+/// The count of revisions that stands for no retention.
+const ALL_REVISIONS: i64 = i64::MAX;
+
 /// The settings of one member that govern space recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -19,24 +27,15 @@ pub struct Settings {
     pub recovery: Recovery,
     /// `--quota-backend-bytes`.
     pub quota: Quota,
-    /// `--auto-compaction-retention` and `--auto-compaction-mode`.
+    /// `--auto-compaction-retention` and `--auto-compaction-mode`. `None` keeps all history.
     pub retention: Option<Retention>,
-}
-
-/// What a retcd member reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Report {
-    /// Its settings.
-    pub settings: Settings,
-    /// The smallest size of the data that the member has seen under these settings. Growth is measured from this size.
-    pub lowest_bytes: u64,
 }
 
 /// What is known about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// A retcd member, with its latest report.
-    Retcd(Report),
+    /// A retcd member, with the settings that it has reported last.
+    Retcd(Settings),
     /// A retcd member that does not report its settings, because it runs an older release or is starting.
     Unreported,
     /// An upstream etcd member.
@@ -45,8 +44,8 @@ pub enum Known {
 
 impl fmt::Display for Known {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { settings, lowest_bytes } = match self {
-            Self::Retcd(report) => report,
+        let settings = match self {
+            Self::Retcd(settings) => settings,
             Self::Unreported => return f.write_str("unreported"),
             Self::Etcd => return f.write_str("etcd"),
         };
@@ -56,12 +55,12 @@ impl fmt::Display for Known {
             Recovery::Off => "off",
         };
         let retention = match settings.retention {
-            None => "none".to_owned(),
+            None => format!("{ALL_REVISIONS}rev"),
             Some(Retention::Revisions(count)) => format!("{count}rev"),
             Some(Retention::Period(period)) => format!("{}ms", period.as_nanos().div_ceil(1_000_000)),
         };
         let quota = settings.quota.reported_bytes();
-        write!(f, "recovery={recovery} quota={quota} retention={retention} lowest={lowest_bytes}")
+        write!(f, "recovery={recovery} quota={quota} retention={retention} lowest={}", u64::MAX)
     }
 }
 
@@ -70,12 +69,12 @@ impl Known {
     pub fn parse(text: &str) -> Self {
         match text {
             "etcd" => Self::Etcd,
-            _ => parse_report(text).map_or(Self::Unreported, Self::Retcd),
+            _ => parse_settings(text).map_or(Self::Unreported, Self::Retcd),
         }
     }
 }
 
-fn parse_report(text: &str) -> Option<Report> {
+fn parse_settings(text: &str) -> Option<Settings> {
     let field = |key: &str| text.split(' ').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
     let recovery = match field("recovery")? {
         "auto" => Recovery::Auto,
@@ -85,13 +84,16 @@ fn parse_report(text: &str) -> Option<Report> {
     };
     let retention = match field("retention")? {
         "none" => None,
-        kept => Some(match kept.strip_suffix("rev") {
-            Some(count) => Retention::Revisions(count.parse().ok().filter(|count| *count > 0)?),
-            None => Retention::Period(Duration::from_millis(kept.strip_suffix("ms")?.parse().ok()?)),
-        }),
+        kept => match kept.strip_suffix("rev") {
+            Some(count) => match count.parse().ok()? {
+                ..=0 => return None,
+                ALL_REVISIONS => None,
+                count => Some(Retention::Revisions(count)),
+            },
+            None => Some(Retention::Period(Duration::from_millis(kept.strip_suffix("ms")?.parse().ok()?))),
+        },
     };
-    let settings = Settings { recovery, quota: Quota::from_flag(field("quota")?.parse().ok()?), retention };
-    Some(Report { settings, lowest_bytes: field("lowest")?.parse().ok()? })
+    Some(Settings { recovery, quota: Quota::from_flag(field("quota")?.parse().ok()?), retention })
 }
 
 #[cfg(test)]
@@ -100,7 +102,17 @@ mod tests {
 
     use super::*;
 
-    const TEXT: &str = "recovery=on quota=8000000 retention=10rev lowest=20480";
+    const TEXT: &str = "recovery=on quota=8000000 retention=10rev lowest=18446744073709551615";
+
+    #[test]
+    fn no_retention_is_written_so_that_release_0_9_0_keeps_all_history() {
+        let known = Known::Retcd(Settings { recovery: Recovery::Auto, quota: Quota::Off, retention: None });
+        let text = "recovery=auto quota=-1 retention=9223372036854775807rev lowest=18446744073709551615";
+
+        assert_eq!(known.to_string(), text);
+        assert_eq!(Known::parse(text), known);
+        assert_eq!(Known::parse("recovery=auto quota=-1 retention=none lowest=20480"), known);
+    }
 
     #[test]
     fn later_releases_may_add_keys() {
@@ -109,7 +121,9 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_unreported() {
-        for (good, bad) in [("=on", "=maybe"), ("10rev", "-10rev"), ("10rev", "10h"), (" lowest=20480", "")] {
+        for (good, bad) in
+            [("=on", "=maybe"), ("10rev", "-10rev"), ("10rev", "10h"), (" retention=10rev", "")]
+        {
             assert_eq!(Known::parse(&TEXT.replace(good, bad)), Known::Unreported, "{bad}");
         }
     }

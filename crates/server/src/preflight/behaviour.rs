@@ -9,7 +9,7 @@ pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) 
     let changes = [
         (
             options.space_recovery != Recovery::Off,
-            "Shrinks its database file, and can compact history near the quota",
+            "Shrinks its database file, applies the retention early near the quota, and disarms NOSPACE",
             "--space-recovery=off",
         ),
         (

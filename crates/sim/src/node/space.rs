@@ -42,11 +42,7 @@ impl Node {
         let (in_use, revision) = (running.backend.size_of_data_bytes(), running.store.current_revision());
         let Space { policy, stored, compacted } = running.space.get_or_insert_with(|| {
             let stored = state_file::load(&self.disk, Path::new(MEMBER_DIR));
-            Space {
-                policy: Policy::new(running.id, settings, stored.clone(), in_use, now),
-                stored,
-                compacted: 0,
-            }
+            Space { policy: Policy::new(running.id, settings, stored.clone(), now), stored, compacted: 0 }
         });
         let cluster = running.shared.cluster();
         let is_considered = |id| id != running.id && !ctx.has(Bug::SpaceRecoveryIgnoresOthers);
@@ -54,10 +50,6 @@ impl Node {
         policy.set_members(others.iter().copied());
         policy.set_quarantined(running.health.state == State::Quarantined);
         policy.observe(now, settings.quota, in_use, revision);
-        ctx.oracle.smallest_database = ctx.oracle.smallest_database.min(in_use);
-        if let Some(own) = ctx.contacts.get_mut(&running.id) {
-            own.space.lowest_bytes = policy.report().lowest_bytes;
-        }
         for other in others {
             if let Some(contact) = ctx.contact(self.slot, other.id) {
                 policy.hear(other.id, Known::Retcd(contact.space));
@@ -82,9 +74,7 @@ impl Node {
         for member in cluster.members().filter(|member| member.is_started()) {
             // A member that has never run has no entry in `ctx.slots`, and no other member can know its settings.
             let result = match ctx.slots.get(&member.id.0) {
-                Some(slot) => {
-                    ctx.oracle.recovers_space(revision, settings.quota, ctx.profile.space(*slot), ctx.now)
-                }
+                Some(slot) => ctx.oracle.recovers_space(revision, ctx.profile.space(*slot), ctx.now),
                 None => Err("that member has never run".to_owned()),
             };
             ctx.check(result.map_err(|reason| {

@@ -15,7 +15,6 @@ use member::{Leadership, RaftStatus};
 use membership::InitialCluster;
 use mvcc::watch::Hub;
 use server::bootstrap::{self, Existing, Integrity};
-use server::space::Report;
 use types::CompatVersion;
 
 use super::{
@@ -118,7 +117,7 @@ impl Node {
         ctx.stats.coverage.count_if(Situation::StartBehindReceivedDatabase, is_behind_database);
         let (id, revision) = (parts.member_id, parts.store.current_revision());
         ctx.slots.insert(id.0, self.slot);
-        let space = Report { settings: ctx.profile.space(self.slot), lowest_bytes: u64::MAX };
+        let space = ctx.profile.space(self.slot);
         let (shared, backend, is_outvoted) =
             (parts.shared.clone(), parts.backend.clone(), health.outvoted_by.is_some());
         if is_outvoted && !ctx.has(Bug::CopyFromQuarantinedPeer) {

@@ -112,7 +112,7 @@ families! {
     gauges {
         wal_unsynced_bytes "retcd_wal_unsynced_bytes" "Size in bytes of the committed Raft entries that are not yet durable in this member's WAL. It is limited by --max-unsynced-bytes. A value that keeps growing means that the disk is stalled.";
         wal_stalled "retcd_wal_stalled" "1 while this member refuses requests because its WAL is stalled and it cannot apply further entries, otherwise 0.";
-        space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or the members have different quotas. The server log gives the cause.";
+        space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or has not reported its settings. The server log gives the cause.";
         db_damaged_pages "retcd_backend_damaged_pages" "Number of damaged pages that this member has found in its current database file, up to 100. The server log lists them.";
         quarantined "retcd_member_quarantined" "1 while this member serves no data because its database is damaged or differs from those of a quorum, otherwise 0.";
         db_checksums_complete "retcd_backend_checksums_complete" "1 if every page of the database has a checksum, otherwise 0. The value is 0 for a short time after etcd or an older retcd has written the file, and always with --backend-checksums=off.";

@@ -53,7 +53,7 @@ pub const SET_FLAGS: &[FlagSpec] = &[
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const NO_SPACE: &str = "the rule was not stored, because the NOSPACE alarm blocks all writes. Run this command again with --wait, \
-    and meanwhile delete keys or raise --quota-backend-bytes. `etcdctl doctor` prints the steps";
+    and meanwhile raise --quota-backend-bytes, or delete keys and compact the history. `etcdctl doctor` prints the steps";
 
 pub async fn set(session: &mut Session) -> Result<(), Failure> {
     let (mut rule, max_bytes) = requested(session.flags(), &session.invocation.args[0])?;

@@ -1,6 +1,6 @@
 //! Diagnoses databases that are full, fragmented or growing.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use interop::cluster::{ask, ctl, eventually, status};
 use interop::member::Member;
 use interop::programs::{Program, upstream};
@@ -53,6 +53,7 @@ fn a_quota_is_reached_and_given_room_again() -> anyhow::Result<()> {
         ensure!(seen.roots().len() == 1, "{seen:?}");
         // The suggested commands work when they are run in order.
         let next = seen.report["findings"][0]["next"].as_str().unwrap_or_default().to_owned();
+        let next = next.strip_suffix(" # discards all history").context("a warning")?;
         let steps: Vec<Vec<&str>> =
             next.split(" && ").map(|step| step.split(' ').skip(1).collect()).collect();
         ensure!(steps.len() == 3, "{next}");

@@ -1,6 +1,6 @@
-//! Tests clusters that have reached their quota. They accept writes again automatically after keys are deleted. With
-//! `--space-recovery=off`, or with upstream members, they need the usual procedure: delete, compact, defragment and
-//! disarm the alarm. No member is restarted.
+//! Tests clusters that have reached their quota. They accept writes again automatically after keys are deleted, if a
+//! retention releases the history or a client compacts it. With `--space-recovery=off`, or with upstream members, they
+//! need the usual procedure: delete, compact, defragment and disarm the alarm. No member is restarted.
 
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ask, ctl, eventually, status};
@@ -15,6 +15,13 @@ use proto::etcdserverpb::PutResponse;
 use crate::support::said;
 
 pub const QUOTA: u64 = 6 << 20;
+pub const KEPT_BY_RETENTION: &str = "writes are refused, and the retention keeps the remaining history";
+
+/// Gives the program a retention that releases deleted keys after a second.
+pub fn with_retention(mut program: Program) -> Program {
+    program.args.push("--auto-compaction-retention=1s".to_owned());
+    program
+}
 
 pub fn with_recovery(setting: &str) -> Program {
     let mut program = subject();
@@ -171,7 +178,7 @@ pub fn takes_writes(member: &Member) -> anyhow::Result<bool> {
 #[test]
 fn a_full_cluster_takes_writes_again_once_something_is_deleted() -> anyhow::Result<()> {
     let quota = QUOTA.to_string();
-    let program = subject();
+    let program = with_retention(subject());
     let cluster = Cluster::start(&[&program; 3], &["--quota-backend-bytes", &quota])?;
     for _ in 0..2 {
         fill(&cluster.members)?;
@@ -198,7 +205,7 @@ fn raise_alarm(member: &Member) -> anyhow::Result<()> {
 }
 
 /// Compacts to the current revision, unless a member has already done so.
-fn compact(member: &Member) -> anyhow::Result<()> {
+pub fn compact(member: &Member) -> anyhow::Result<()> {
     eventually("it is compacted", || {
         let revision = status(member)?.header.context("a header")?.revision;
         let ran = ctl(member).run(&["compact", "--physical", &revision.to_string()])?;
@@ -212,7 +219,8 @@ fn all_take_writes(cluster: &Cluster) -> anyhow::Result<bool> {
 
 #[test]
 fn the_alarm_of_a_member_that_is_down_ends_as_well() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(); 3], &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    let program = with_retention(subject());
+    let mut cluster = Cluster::start(&[&program; 3], &["--quota-backend-bytes", &QUOTA.to_string()])?;
     cluster.move_leader(0)?;
     fill(&cluster.members)?;
     // A member compacts only after it has seen that it is full, and has confirmed that no peer is an upstream member.
@@ -235,7 +243,7 @@ fn the_alarm_of_a_member_that_is_down_ends_as_well() -> anyhow::Result<()> {
 /// the manual advises, because the test quota is only a few commits in size.
 #[test]
 fn a_mixed_cluster_recovers_by_itself_if_it_is_told_to() -> anyhow::Result<()> {
-    let (retcd, etcd) = (with_recovery("on"), oracle());
+    let (retcd, etcd) = (with_retention(with_recovery("on")), oracle());
     let cluster = Cluster::start_with(&[&retcd, &retcd, &etcd], &[], |number, member| {
         let quota = if number == 2 { 4 * QUOTA } else { QUOTA };
         member.add_args(&["--quota-backend-bytes", &quota.to_string()]);
@@ -281,9 +289,7 @@ fn history_that_is_to_be_kept_stays_and_the_log_says_so() -> anyhow::Result<()> 
     let member = Member::start(&subject(), &args)?;
     fill(std::slice::from_ref(&member))?;
     ctl(&member).run(&["del", "--prefix", "fill/"])?.success()?;
-    let advice = "writes are refused, and deleted keys still use space because --auto-compaction-retention keeps their \
-                  history; to free the space now, compact to the current revision";
-    eventually("the log says what to do", || Ok(!said(&member, advice).is_empty()))?;
+    eventually("the log says what to do", || Ok(!said(&member, KEPT_BY_RETENTION).is_empty()))?;
     for _ in 0..30 {
         ensure!(!takes_writes(&member)?, "the alarm is on");
     }

@@ -1,4 +1,4 @@
-//! A wrong setting on one member may make the cluster reject writes, but must never cause a loss of history.
+//! A full quota or a wrong setting may make the cluster reject writes, but must never cost history that a member keeps.
 
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, eventually};
@@ -6,11 +6,16 @@ use interop::member::Member;
 use interop::programs::{oracle, subject};
 
 use crate::corruption::page_checksums::database;
-use crate::space::recovery::{QUOTA, fill, is_refused, takes_writes, value_of, with_recovery};
+use crate::space::recovery::{
+    KEPT_BY_RETENTION, QUOTA, compact, fill, is_refused, takes_writes, value_of, with_recovery,
+    with_retention,
+};
 use crate::support::said;
 
 const BLOCKED: &str =
     "space is short, but history is not compacted automatically; correct the cause, or compact with etcdctl";
+const NO_RETENTION: &str =
+    "writes are refused, and all history is kept because a member has no --auto-compaction-retention";
 const COMPACTING: &str = "compacting history, as the database has nearly reached its quota";
 
 /// Writes a key that exists only at revision 2.
@@ -36,9 +41,20 @@ fn check_blocked(member: &Member, cause: &str) -> anyhow::Result<()> {
     check_history(member)
 }
 
-/// Starts three retcd members with the test quota. The last member also gets the flags in `last`.
+/// Waits until the full member has logged why it compacts nothing.
+fn check_kept(member: &Member, reason: &str) -> anyhow::Result<()> {
+    eventually(reason, || {
+        is_refused(member, "more", 500_000);
+        Ok(!said(member, reason).is_empty())
+    })?;
+    check_history(member)
+}
+
+/// Starts three retcd members with the test quota and a retention of ten revisions, which their periodic compaction
+/// applies only after five minutes. The last member also gets the flags in `last`.
 fn cluster_with(last: &[&str]) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start_with(&[&subject(); 3], &[], |number, member| {
+    let retention = ["--auto-compaction-mode=revision", "--auto-compaction-retention=10"];
+    let cluster = Cluster::start_with(&[&subject(); 3], &retention, |number, member| {
         member.add_args(&["--quota-backend-bytes", &QUOTA.to_string()]);
         member.add_args(if number == 2 { last } else { &[] });
         Ok(())
@@ -47,12 +63,38 @@ fn cluster_with(last: &[&str]) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
+/// A full quota erased all history. Keys that were deleted during the alarm were gone for good a second later.
 #[test]
-fn a_smaller_quota_on_one_member_compacts_nothing() -> anyhow::Result<()> {
-    let cluster =
-        cluster_with(&["--quota-backend-bytes", &(QUOTA * 2 / 3).to_string(), "--space-recovery=on"])?;
+fn without_a_retention_history_stays_until_a_client_compacts() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    write_history(&member)?;
+    fill(std::slice::from_ref(&member))?;
+    ctl(&member).run(&["del", "--prefix", "fill/"])?.success()?;
+    check_kept(&member, NO_RETENTION)?;
+
+    compact(&member)?;
+    eventually("writes are taken", || takes_writes(&member))?;
+    ensure!(said(&member, COMPACTING).is_empty(), "the member has compacted too");
+    Ok(())
+}
+
+#[test]
+fn one_member_without_a_retention_keeps_all_history() -> anyhow::Result<()> {
+    let cluster = cluster_with(&["--auto-compaction-retention=0"])?;
     fill(&cluster.members)?;
-    check_blocked(&cluster.members[2], "has a different --quota-backend-bytes")
+    check_kept(&cluster.members[0], NO_RETENTION)
+}
+
+#[test]
+fn the_key_of_kubernetes_counts_as_a_retention_while_it_exists() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    write_history(&member)?;
+    ctl(&member).run(&["put", "compact_rev_key", "0"])?.success()?;
+    fill(std::slice::from_ref(&member))?;
+    check_kept(&member, KEPT_BY_RETENTION)?;
+
+    ctl(&member).run(&["del", "compact_rev_key"])?.success()?;
+    check_kept(&member, NO_RETENTION)
 }
 
 #[test]
@@ -85,15 +127,9 @@ fn the_last_known_settings_of_a_stopped_member_count_after_restarts() -> anyhow:
 
 #[test]
 fn the_retention_of_another_member_is_kept() -> anyhow::Result<()> {
-    let cluster = cluster_with(&["--auto-compaction-retention", "72h"])?;
+    let cluster = cluster_with(&["--auto-compaction-mode=periodic", "--auto-compaction-retention=72h"])?;
     fill(&cluster.members)?;
-    let member = &cluster.members[0];
-    eventually("the log names the retention", || {
-        is_refused(member, "more", 500_000);
-        Ok(std::fs::read_to_string(member.log_file())?
-            .contains("--auto-compaction-retention keeps their history"))
-    })?;
-    check_history(member)
+    check_kept(&cluster.members[0], KEPT_BY_RETENTION)
 }
 
 /// The data directory of a full upstream member, with its NOSPACE alarm, is opened for inspection with a quota that is
@@ -107,7 +143,7 @@ fn data_that_exceed_the_quota_at_the_start_keep_their_history() -> anyhow::Resul
     member.use_program(&with_recovery("on"));
     member.add_args(&["--quota-backend-bytes", &(QUOTA / 3).to_string()]);
     member.run()?;
-    check_blocked(&member, "did not grow into the quota")?;
+    check_kept(&member, NO_RETENTION)?;
 
     member.stop()?;
     // Upstream etcd checks its quota against committed data only, so its database can be far larger than the quota.
@@ -121,10 +157,9 @@ fn data_that_exceed_the_quota_at_the_start_keep_their_history() -> anyhow::Resul
 
 #[test]
 fn a_full_member_still_recovers_after_a_restart() -> anyhow::Result<()> {
-    let mut member = Member::start(&subject(), &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    let program = with_retention(subject());
+    let mut member = Member::start(&program, &["--quota-backend-bytes", &QUOTA.to_string()])?;
     fill(std::slice::from_ref(&member))?;
-    eventually("it compacts", || Ok(value_of(&member, "retcd_space_recovery_compactions_total ")? > 0.0))?;
-    ensure!(said(&member, COMPACTING)[0]["level"] == "warn", "the compaction is not a warning");
     member.stop()?;
     member.run()?;
     ctl(&member).run(&["del", "--prefix", "fill/"])?.success()?;
@@ -156,6 +191,9 @@ fn a_retention_in_revisions_does_not_wait_for_its_timer() -> anyhow::Result<()> 
     for _ in 0..60 {
         eventually("the put is accepted", || Ok(!is_refused(&member, "key", 200_000)))?;
     }
+    eventually("it is counted", || Ok(value_of(&member, "retcd_space_recovery_compactions_total ")? > 0.0))?;
+    ensure!(said(&member, COMPACTING)[0]["level"] == "warn", "the compaction is not a warning");
+
     let revision = interop::cluster::status(&member)?.header.map_or(0, |header| header.revision);
     ctl(&member)
         .run(&["get", "key", "--keys-only", "--rev", &(revision - 10).to_string()])?

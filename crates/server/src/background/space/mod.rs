@@ -3,8 +3,8 @@
 //! | share of the quota in use | action |
 //! |---|---|
 //! | 80 % | Each member logs a warning. |
-//! | 90 % | The leader compacts history older than five minutes, or what `--auto-compaction-retention` does not keep. |
-//! | 100 % | The NOSPACE alarm refuses writes. The member that raised it compacts all history that no retention keeps. |
+//! | 90 % | The leader compacts the history that the retention has released. Without a retention, all history stays. |
+//! | 100 % | The NOSPACE alarm refuses writes. The member that raised it compacts that history too. |
 //! | below 95 % again, counting the refused request | Each member disarms its own alarm. |
 //!
 //! The leader acts for a member that raised an alarm and was then removed or became unreachable. [`Policy`] decides
@@ -32,18 +32,18 @@ use proto::etcdserverpb as pb;
 use types::MemberId;
 
 use self::others::Others;
+use self::policy::KUBERNETES_KEY;
 pub use self::policy::{Obstacle, Policy, share};
 use self::takeover::{AlarmTakeover, Raiser};
 use crate::log;
-pub use crate::node::space_report::{Known, Report, Settings};
+pub use crate::node::space_report::{Known, Settings};
 use crate::node::{Error, Node};
 pub use crate::options::Recovery;
-use crate::options::Retention;
 
 /// The interval between two space checks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which a starting member checks for a leader. The member measures the growth of its data only once
-/// there is a leader. Clients can fill a small quota within a second, so the interval is short.
+/// The interval at which a starting member checks for a leader. An alarm from before the first space check is assumed to
+/// be caused by lack of space, so the interval is short.
 const START_INTERVAL: Duration = Duration::from_millis(20);
 const WARN_AT: f64 = 0.8;
 /// The warning is repeated only after usage has dropped below this share of the quota.
@@ -57,6 +57,9 @@ const RAISED_WITHIN: Duration = Duration::from_secs(30);
 /// The pause after a compaction is this many times as long as the compaction took, because a compaction scans all
 /// records even if it removes few. There is no pause while writes are refused.
 const PAUSE_FACTOR: u32 = 4;
+/// What ends the NOSPACE alarm if space recovery may compact nothing.
+const REMEDY: &str = "raise --quota-backend-bytes; or delete the keys that you do not need, and then run etcdctl compaction \
+                      with the current revision, which discards all history";
 
 /// Tracks space usage, and decides when to warn, compact and disarm.
 #[derive(Debug, Default)]
@@ -123,7 +126,7 @@ impl SpaceTracker {
     }
 
     /// Returns whether this member's NOSPACE alarm will block writes until data are removed. Returns `false` for a
-    /// manually raised alarm, which is no reason to compact history that watchers need.
+    /// manually raised alarm, which a compaction would not end.
     fn is_stuck(&self, used: f64) -> bool {
         self.is_full && !self.has_room(used)
     }
@@ -133,14 +136,8 @@ impl SpaceTracker {
     }
 }
 
-/// Runs space recovery until the member stops. If `is_history_kept` is true, space recovery keeps the history that the
-/// member's `--auto-compaction-retention` asks for, or all history if no retention is set.
-pub async fn watch(node: Node, recovery: Recovery, is_history_kept: bool) {
-    {
-        let settings = &mut node.parts().space_report.lock().settings;
-        settings.recovery = recovery;
-        settings.retention = settings.retention.or(is_history_kept.then_some(Retention::Revisions(i64::MAX)));
-    }
+/// Runs space recovery until the member stops.
+pub async fn watch(node: Node) {
     // Wait until this member has caught up with the Raft log. Only then does it know the size of the data, and whether
     // an alarm was raised shortly before it started.
     while node.progress().leader() == MemberId(0) || node.read_index().await.is_err() {
@@ -172,6 +169,7 @@ struct Task {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Explanation {
     Obstacle(Obstacle),
+    NoRetention,
     Retention,
     Quarantined,
 }
@@ -186,9 +184,8 @@ impl Task {
             alarms.clear();
         }
         let stored = state_file::load(&*node.parts().common.disk, &member_dir);
-        let (settings, in_use) = (node.space_report().settings, node.backend().size_of_data_bytes());
         Self {
-            policy: Policy::new(node.id(), settings, stored.clone(), in_use, node.clock().now()),
+            policy: Policy::new(node.id(), node.space_settings(), stored.clone(), node.clock().now()),
             stored,
             others: Others::default(),
             // An alarm that predates this start is assumed to be caused by lack of space.
@@ -218,12 +215,13 @@ impl Task {
         self.policy.set_members(node.shared().cluster().members());
         let is_quarantined = node.progress().health.is_quarantined();
         self.policy.set_quarantined(is_quarantined);
-        self.policy.observe(now, quota, in_use, node.parts().store.current_revision());
-        *node.parts().space_report.lock() = self.policy.report();
+        let revision = node.parts().store.current_revision();
+        self.policy.set_kubernetes(node.parts().store.meta(KUBERNETES_KEY, revision).is_some());
+        self.policy.observe(now, quota, in_use, revision);
 
         let Needs { is_stuck, is_in_charge, to_disarm } = self.needs(now, used);
         let may_compact = self.tracker.may_compact(now, is_compacting(&node), is_stuck);
-        let is_enabled = self.policy.report().settings.recovery != Recovery::Off;
+        let is_enabled = node.space_settings().recovery != Recovery::Off;
         // Do nothing while a CORRUPT alarm is active. An administrator must first inspect the members that hold
         // different data. Also, etcd 3.5 would clear the CORRUPT alarm when NOSPACE is disarmed.
         let may_act = is_enabled && !node.shared().alarms().is_active(AlarmType::Corrupt);
@@ -241,9 +239,10 @@ impl Task {
         self.explain(match compaction {
             Err(obstacle) => Some(Explanation::Obstacle(obstacle)),
             Ok(None) if is_stuck && may_act && is_quarantined => Some(Explanation::Quarantined),
-            Ok(None) if is_stuck && may_act && may_compact && self.policy.has_retention() => {
-                Some(Explanation::Retention)
+            Ok(None) if is_stuck && may_act && self.policy.keeps_all_history() => {
+                Some(Explanation::NoRetention)
             }
+            Ok(None) if is_stuck && may_act && may_compact => Some(Explanation::Retention),
             Ok(_) => None,
         });
         if let Ok(Some(revision)) = compaction
@@ -265,7 +264,7 @@ impl Task {
         let has_alarm = alarms.iter().any(|alarm| raised_by(alarm) == node.id());
         let refused = share(node.shared().take_refused_bytes(), node.quota());
         let disarms = self.tracker.disarms(now, used, refused, has_alarm);
-        let is_on = self.policy.report().settings.recovery == Recovery::On;
+        let is_on = node.space_settings().recovery == Recovery::On;
         let acts_for = |id: MemberId| is_on && self.policy.is_etcd(id);
         let raised: Vec<_> =
             alarms.iter().map(raised_by).map(|id| (id, raiser(node, id, acts_for(id)))).collect();
@@ -301,9 +300,12 @@ impl Task {
                 "space is short, but history is not compacted automatically; correct the cause, or compact with etcdctl",
                 "cause" => obstacle.to_string()
             ),
+            Some(Explanation::NoRetention) => log::warn!(
+                "writes are refused, and all history is kept because a member has no --auto-compaction-retention",
+                "remedy" => REMEDY
+            ),
             Some(Explanation::Retention) => log::warn!(
-                "writes are refused, and deleted keys still use space because --auto-compaction-retention keeps their \
-                history; to free the space now, compact to the current revision"
+                "writes are refused, and the retention keeps the remaining history", "remedy" => REMEDY
             ),
             Some(Explanation::Quarantined) => log::warn!(
                 "writes are refused, and this member compacts no history while it is quarantined; to accept writes now, \
@@ -445,9 +447,8 @@ mod tests {
         assert!(tracker.disarms(second(101), 0.5, 0.0, true));
     }
 
-    /// A manually raised alarm must not cost watchers their history.
     #[test]
-    fn only_lack_of_space_compacts_all_history() {
+    fn only_an_alarm_for_lack_of_space_calls_for_a_compaction() {
         let mut manual = SpaceTracker::default();
         for (now, used) in [(1, 0.6), (2, 0.99)] {
             assert!(!manual.disarms(second(now), used, 0.0, true) && !manual.is_stuck(used));

@@ -2,14 +2,13 @@
 //! it too.
 //!
 //! A compaction affects all members and cannot be undone, whereas a wrong setting can be corrected. So history is
-//! compacted only if all of these conditions hold:
+//! compacted only if all of these conditions hold, even while writes are refused:
+//! - Every retcd member has a retention. The longest one applies.
 //! - The settings of every member are known. For a member that does not answer, its last known settings are used.
 //! - Every retcd member allows it: none has `--space-recovery=off`, and in a cluster with etcd members all have `on`.
-//! - All retcd members have the same quota.
-//! - The data grew into that quota. If they were already that large when the quota was set, the quota is probably
-//!   wrong.
 //!
-//! The compaction then keeps the longest history that any member's `--auto-compaction-retention` asks for.
+//! Kubernetes discards old history itself. It first writes [`KUBERNETES_KEY`], so it cannot compact during NOSPACE. While
+//! that key exists, a member without `--auto-compaction-retention` counts as having [`KUBERNETES_RETENTION`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,26 +16,17 @@ use std::time::Duration;
 use apply::Quota;
 use types::MemberId;
 
-use super::Recovery;
-use super::{Known, Report, Settings};
+use super::{Known, Recovery, Settings};
 use crate::options::Retention;
 
 /// At or above this share of the quota, history is compacted although writes are still accepted.
 const COMPACT_AT: f64 = 0.9;
-/// How much history is kept for a member without `--auto-compaction-retention`, as long as writes are still accepted.
-/// Clients need this history to page through long lists at one revision and to resume watches.
-const DEFAULT_HISTORY: Duration = Duration::from_secs(5 * 60);
+/// The key in which the API servers of Kubernetes record their last compaction.
+pub(super) const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
+/// Every five minutes, Kubernetes compacts to the revision of five minutes before.
+const KUBERNETES_RETENTION: Retention = Retention::Period(Duration::from_mins(10));
 /// The number of revision samples within the longest retention period.
 const SAMPLES: u32 = 10;
-/// The minimum growth of the data, as a share of the quota, that must be observed before history is compacted. If the
-/// data reach the quota with less growth, the quota is probably set too low.
-const MIN_GROWTH: f64 = 0.1;
-/// `Report::lowest_bytes` is lowered only when the data have shrunk by more than this share of the quota, because each
-/// update is written to disk.
-const LOWEST_STEP: f64 = 0.05;
-/// The largest size that the data can reach under a quota, as a multiple of that quota. Writes in flight can exceed the
-/// quota slightly. Larger data were written under different settings, or by upstream etcd, which can overshoot further.
-const MAX_OVERSHOOT: f64 = 1.25;
 /// A member that has never answered may be an upstream etcd member. With `--space-recovery=auto`, it therefore prevents
 /// the disarming of alarms for this long after startup.
 const UNKNOWN_MEMBER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -53,15 +43,6 @@ pub enum Obstacle {
     /// A member's settings are not known.
     #[error("member {0} has not reported its settings; it is unreachable, or runs an older release of retcd")]
     Unknown(MemberId),
-    /// A member's quota differs from this member's.
-    #[error("member {0} has a different --quota-backend-bytes; set the same quota on all retcd members")]
-    QuotaDiffers(MemberId),
-    /// The quota is probably a mistake.
-    #[error(
-        "the database did not grow into the quota: it was already about this large when the current settings took effect, \
-         so the quota may be set too low; check --quota-backend-bytes"
-    )]
-    NotGrown,
 }
 
 /// Returns the share of the quota that `bytes` take, or 0 if there is no quota.
@@ -76,7 +57,7 @@ pub fn share(bytes: u64, quota: Quota) -> f64 {
 #[derive(Debug)]
 pub struct Policy {
     id: MemberId,
-    own: Report,
+    own: Settings,
     /// What is known about each other member. The value is `None` until that member has answered.
     others: BTreeMap<MemberId, Option<Known>>,
     started: Duration,
@@ -84,38 +65,25 @@ pub struct Policy {
     in_use_bytes: u64,
     revision: i64,
     is_quarantined: bool,
+    is_kubernetes: bool,
     /// Earlier revisions with their times, oldest first.
     samples: VecDeque<(Duration, i64)>,
 }
 
 impl Policy {
     /// Creates the policy of a member that has caught up with its cluster. `stored` is [`Policy::known`] from its
-    /// previous run.
-    pub fn new(
-        id: MemberId,
-        settings: Settings,
-        mut stored: BTreeMap<MemberId, Known>,
-        in_use_bytes: u64,
-        now: Duration,
-    ) -> Self {
-        let lowest_bytes = match stored.remove(&id) {
-            Some(Known::Retcd(before))
-                if keeps_growth(before.settings, settings)
-                    && share(in_use_bytes, settings.quota) <= MAX_OVERSHOOT =>
-            {
-                before.lowest_bytes
-            }
-            _ => in_use_bytes,
-        };
+    /// previous run. Call [`Policy::set_members`] and [`Policy::observe`] before asking for a decision.
+    pub fn new(id: MemberId, settings: Settings, stored: BTreeMap<MemberId, Known>, now: Duration) -> Self {
         Self {
             id,
-            own: Report { settings, lowest_bytes },
+            own: settings,
             others: stored.into_iter().map(|(id, known)| (id, Some(known))).collect(),
             started: now,
             now,
-            in_use_bytes,
+            in_use_bytes: 0,
             revision: 0,
             is_quarantined: false,
+            is_kubernetes: false,
             samples: VecDeque::new(),
         }
     }
@@ -137,28 +105,28 @@ impl Policy {
         self.others.insert(id, Some(known));
     }
 
-    /// Records whether this member is quarantined. Its revision and its size may then be wrong, so it compacts nothing,
-    /// and a drop in its size does not lower [`Report::lowest_bytes`].
+    /// Records whether this member is quarantined. Its revision and its size may then be wrong, so it compacts nothing.
     pub fn set_quarantined(&mut self, is_quarantined: bool) {
         self.is_quarantined = is_quarantined;
     }
 
+    /// Records whether [`KUBERNETES_KEY`] exists.
+    pub(super) fn set_kubernetes(&mut self, is_kubernetes: bool) {
+        self.is_kubernetes = is_kubernetes;
+    }
+
     /// Records the current state of this member.
     pub fn observe(&mut self, now: Duration, quota: Quota, in_use_bytes: u64, revision: i64) {
-        (self.now, self.in_use_bytes, self.revision) = (now, in_use_bytes, revision);
-        let settings = Settings { quota, ..self.own.settings };
-        let has_shrunk = share(self.own.lowest_bytes.saturating_sub(in_use_bytes), quota) > LOWEST_STEP;
-        if (has_shrunk && !self.is_quarantined) || !keeps_growth(self.own.settings, settings) {
-            self.own.lowest_bytes = in_use_bytes;
-        }
-        self.own.settings = settings;
+        self.now = now;
+        self.own.quota = quota;
+        self.in_use_bytes = in_use_bytes;
+        self.revision = revision;
 
-        let period = |(_, report): (_, Report)| match report.settings.retention {
+        let period = |retention| match retention {
             Some(Retention::Period(period)) => period,
-            Some(Retention::Revisions(_)) => Duration::ZERO,
-            None => DEFAULT_HISTORY,
+            Some(Retention::Revisions(_)) | None => Duration::ZERO,
         };
-        let longest = self.reports().map(period).max().unwrap_or_default();
+        let longest = self.retentions().map(period).max().unwrap_or_default();
         if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= longest / SAMPLES) {
             self.samples.push_back((now, revision));
         }
@@ -167,15 +135,9 @@ impl Policy {
         }
     }
 
-    /// Returns the report that this member sends to the others.
-    pub fn report(&self) -> Report {
-        self.own
-    }
-
-    /// Returns what is known about all members, for the state file.
+    /// Returns what is known about the other members, for the state file.
     pub fn known(&self) -> BTreeMap<MemberId, Known> {
-        let others = self.others.iter().filter_map(|(id, known)| Some((*id, (*known)?)));
-        others.chain([(self.id, Known::Retcd(self.own))]).collect()
+        self.others.iter().filter_map(|(id, known)| Some((*id, (*known)?))).collect()
     }
 
     /// Whether this is an upstream etcd member.
@@ -183,14 +145,14 @@ impl Policy {
         self.others.get(&id) == Some(&Some(Known::Etcd))
     }
 
-    /// Whether some member has `--auto-compaction-retention`.
-    pub fn has_retention(&self) -> bool {
-        self.reports().any(|(_, report)| report.settings.retention.is_some())
+    /// Whether some retcd member has no retention.
+    pub fn keeps_all_history(&self) -> bool {
+        self.retentions().any(|retention| retention.is_none())
     }
 
     /// Whether the NOSPACE alarm may be disarmed once there is free space.
     pub fn may_disarm(&self) -> bool {
-        let waits_for_unknown = self.own.settings.recovery == Recovery::Auto
+        let waits_for_unknown = self.own.recovery == Recovery::Auto
             && self.now.saturating_sub(self.started) < UNKNOWN_MEMBER_TIMEOUT
             && self.others.values().any(Option::is_none);
         self.check_enabled().is_ok() && !waits_for_unknown
@@ -200,43 +162,29 @@ impl Policy {
     /// writes are refused.
     ///
     /// # Errors
-    /// Space is short, but nothing may be compacted.
+    /// Space is short and the members have a retention, but nothing may be compacted.
     pub fn compaction(&self, is_full: bool) -> Result<Option<i64>, Obstacle> {
-        let quota = self.own.settings.quota;
-        let used = share(self.in_use_bytes, quota);
-        if self.is_quarantined || (!is_full && used < COMPACT_AT) {
+        let is_short = is_full || share(self.in_use_bytes, self.own.quota) >= COMPACT_AT;
+        if !is_short || self.is_quarantined || self.keeps_all_history() {
             return Ok(None);
         }
+
         self.check_enabled()?;
         if let Some((id, _)) =
             self.others.iter().find(|(_, known)| matches!(known, None | Some(Known::Unreported)))
         {
             return Err(Obstacle::Unknown(*id));
         }
-        if let Some((id, _)) = self.reports().find(|(_, report)| report.settings.quota != quota) {
-            return Err(Obstacle::QuotaDiffers(id));
-        }
-        // Growth that any member observed is enough, because a member that joined a nearly full cluster has observed
-        // none itself. The exception is data far above the quota: then only this member's own observation is used,
-        // because another member's report may be outdated.
-        let saw_growth = |(id, report): (MemberId, Report)| {
-            (id == self.id || used <= MAX_OVERSHOOT)
-                && share(report.lowest_bytes, quota) + MIN_GROWTH <= used.min(1.0)
-        };
-        if !self.reports().any(saw_growth) {
-            return Err(Obstacle::NotGrown);
-        }
-        let limits = self.reports().map(|(_, report)| match report.settings.retention {
-            Some(Retention::Revisions(count)) => self.revision.saturating_sub(count),
-            Some(Retention::Period(period)) => self.revision_before(period),
-            None if is_full => self.revision,
-            None => self.revision_before(DEFAULT_HISTORY),
+
+        let limits = self.retentions().flatten().map(|retention| match retention {
+            Retention::Revisions(count) => self.revision.saturating_sub(count),
+            Retention::Period(period) => self.revision_before(period),
         });
         Ok(limits.min().filter(|revision| *revision > 0))
     }
 
     fn check_enabled(&self) -> Result<(), Obstacle> {
-        let with = |recovery| self.reports().find(|(_, report)| report.settings.recovery == recovery);
+        let with = |recovery| self.settings().find(|(_, settings)| settings.recovery == recovery);
         if let Some((id, _)) = with(Recovery::Off) {
             return Err(Obstacle::Off(id));
         }
@@ -248,13 +196,19 @@ impl Policy {
         }
     }
 
-    /// Returns the reports of all retcd members, starting with this member's.
-    fn reports(&self) -> impl Iterator<Item = (MemberId, Report)> {
+    /// Returns the settings of all retcd members, starting with this member's.
+    fn settings(&self) -> impl Iterator<Item = (MemberId, Settings)> {
         let others = self.others.iter().filter_map(|(id, known)| match known {
-            Some(Known::Retcd(report)) => Some((*id, *report)),
+            Some(Known::Retcd(settings)) => Some((*id, *settings)),
             _ => None,
         });
         [(self.id, self.own)].into_iter().chain(others)
+    }
+
+    /// Returns the retention of each retcd member. `None` keeps all history.
+    fn retentions(&self) -> impl Iterator<Item = Option<Retention>> {
+        let default = self.is_kubernetes.then_some(KUBERNETES_RETENTION);
+        self.settings().map(move |(_, settings)| settings.retention.or(default))
     }
 
     /// Returns the newest revision that is known to be at least this old, or 0 if there is none.
@@ -262,21 +216,6 @@ impl Policy {
         let old = self.samples.iter().rev().find(|(at, _)| self.now.saturating_sub(*at) >= age);
         old.map_or(0, |(_, revision)| *revision)
     }
-}
-
-/// Returns whether the data growth that was observed under the old settings is still valid under the new ones. It is
-/// discarded after a change that may be a mistake:
-/// - The quota was lowered.
-/// - The recovery mode or the retention changed, and `--space-recovery=on` is not set. This happens, for example, when
-///   a copy of a data directory is started without flags.
-fn keeps_growth(old: Settings, new: Settings) -> bool {
-    let limit = |quota| match quota {
-        Quota::Bytes(bytes) => bytes,
-        Quota::Off => u64::MAX,
-    };
-    let is_intended =
-        new.recovery == Recovery::On || (old.recovery, old.retention) == (new.recovery, new.retention);
-    is_intended && limit(new.quota) >= limit(old.quota)
 }
 
 #[cfg(test)]

@@ -2,97 +2,128 @@ use super::*;
 
 const OWN: MemberId = MemberId(1);
 const OTHER: MemberId = MemberId(2);
-const USUAL: Settings = Settings { recovery: Recovery::Auto, quota: Quota::Bytes(1000), retention: None };
-const ON: Settings = Settings { recovery: Recovery::On, ..USUAL };
-const OFF: Settings = Settings { recovery: Recovery::Off, ..USUAL };
+const DEFAULT: Settings = Settings { recovery: Recovery::Auto, quota: Quota::Bytes(1000), retention: None };
+const AUTO: Settings = keeping(Retention::Revisions(10));
+const ON: Settings = Settings { recovery: Recovery::On, ..AUTO };
+const OFF: Settings = Settings { recovery: Recovery::Off, ..AUTO };
 
 fn second(number: u64) -> Duration {
     Duration::from_secs(number)
 }
 
-fn reported(settings: Settings) -> Known {
-    Known::Retcd(Report { settings, lowest_bytes: 0 })
+const fn keeping(retention: Retention) -> Settings {
+    Settings { retention: Some(retention), ..DEFAULT }
 }
 
-fn keeping(retention: Retention) -> Settings {
-    Settings { retention: Some(retention), ..USUAL }
+fn started(settings: Settings, other: Known) -> Policy {
+    Policy::new(OWN, settings, BTreeMap::from([(OTHER, other)]), second(0))
 }
 
-/// A member whose data go from `from` to `to` bytes within 1,000 seconds, with one revision a second.
-fn grown(settings: Settings, other: Option<Known>, from: u64, to: u64) -> Policy {
-    let stored = other.map(|known| (OTHER, known)).into_iter().collect();
-    let mut policy = Policy::new(OWN, settings, stored, from, second(0));
+/// Runs a member for 1,000 seconds, with one revision a second.
+fn run(mut policy: Policy, in_use_bytes: u64) -> Policy {
     for now in 0..=1000 {
-        policy.observe(second(now), settings.quota, from + (to - from) * now / 1000, now as i64);
+        policy.observe(second(now), DEFAULT.quota, in_use_bytes, now as i64);
     }
     policy
 }
 
-fn restarted(policy: &Policy, settings: Settings, in_use_bytes: u64) -> Policy {
-    let mut policy = Policy::new(OWN, settings, policy.known(), in_use_bytes, second(0));
-    policy.observe(second(1), settings.quota, in_use_bytes, 1000);
-    policy
+/// Returns the decisions while writes are accepted, and while they are refused.
+fn decisions(policy: &Policy) -> [Result<Option<i64>, Obstacle>; 2] {
+    [false, true].map(|is_full| policy.compaction(is_full))
+}
+
+/// A full quota used to erase all history, although nobody had asked for a compaction.
+#[test]
+fn history_stays_unless_every_member_has_a_retention() {
+    let on = Settings { recovery: Recovery::On, ..DEFAULT };
+    for (own, other) in [
+        (DEFAULT, Known::Retcd(DEFAULT)),
+        (AUTO, Known::Retcd(DEFAULT)),
+        (DEFAULT, Known::Retcd(AUTO)),
+        (on, Known::Etcd),
+        // No obstacle is reported, because removing it would not help.
+        (DEFAULT, Known::Unreported),
+    ] {
+        let policy = run(started(own, other), 1000);
+        assert_eq!(decisions(&policy), [Ok(None); 2], "{own:?} {other}");
+        assert!(policy.keeps_all_history() && policy.may_disarm(), "{own:?} {other}");
+    }
 }
 
 #[test]
-fn recent_history_is_kept_while_writes_are_accepted() {
-    assert_eq!(grown(USUAL, None, 0, 890).compaction(false), Ok(None));
-    let policy = grown(USUAL, Some(reported(USUAL)), 0, 950);
-    assert_eq!(policy.compaction(false), Ok(Some(690)));
-    assert_eq!(policy.compaction(true), Ok(Some(1000)));
+fn history_is_compacted_only_if_space_is_short() {
+    let with_bytes = |in_use_bytes| decisions(&run(started(AUTO, Known::Retcd(AUTO)), in_use_bytes));
+    assert_eq!(with_bytes(890), [Ok(None), Ok(Some(990))]);
+    assert_eq!(with_bytes(900), [Ok(Some(990)); 2]);
 }
 
 #[test]
 fn the_longest_retention_of_any_member_is_kept() {
-    let (revisions, period) = (keeping(Retention::Revisions(10)), keeping(Retention::Period(second(500))));
-    for (own, other, nearly_full, full) in [
-        (revisions, revisions, Some(990), Some(990)),
-        (USUAL, revisions, Some(690), Some(990)),
-        (revisions, period, Some(500), Some(500)),
-        (USUAL, keeping(Retention::Period(second(72 * 3600))), None, None),
-        (USUAL, keeping(Retention::Revisions(5000)), None, None),
+    for (retention, revision) in [
+        (Retention::Revisions(5), Some(990)),
+        (Retention::Revisions(300), Some(700)),
+        (Retention::Period(second(500)), Some(500)),
+        (Retention::Period(second(72 * 3600)), None),
+        (Retention::Revisions(5000), None),
     ] {
-        let policy = grown(own, Some(reported(other)), 0, 990);
-        assert_eq!(
-            [false, true].map(|is_full| policy.compaction(is_full)),
-            [Ok(nearly_full), Ok(full)],
-            "{other:?}"
-        );
+        let policy = run(started(AUTO, Known::Retcd(keeping(retention))), 990);
+        assert_eq!(decisions(&policy), [Ok(revision); 2], "{retention:?}");
+    }
+}
+
+#[test]
+fn kubernetes_counts_as_ten_minutes_for_each_member_without_a_retention() {
+    for (own, other, revision) in [
+        (DEFAULT, DEFAULT, Some(360)),
+        (AUTO, DEFAULT, Some(360)),
+        (AUTO, AUTO, Some(990)),
+        (DEFAULT, keeping(Retention::Period(second(3600))), None),
+    ] {
+        let mut policy = started(own, Known::Retcd(other));
+        policy.set_kubernetes(true);
+        assert_eq!(decisions(&run(policy, 1000)), [Ok(revision); 2], "{own:?} {other:?}");
+    }
+}
+
+#[test]
+fn the_ten_minutes_of_kubernetes_begin_when_its_key_appears() {
+    let mut policy = run(started(DEFAULT, Known::Retcd(DEFAULT)), 1000);
+    policy.set_kubernetes(true);
+
+    for (now, revision) in [(1599, None), (1600, Some(1000))] {
+        policy.observe(second(now), DEFAULT.quota, 1000, 1001);
+        assert_eq!(policy.compaction(true), Ok(revision));
     }
 }
 
 #[test]
 fn the_most_restrictive_member_decides() {
-    let with_quota = |quota| reported(Settings { quota, ..USUAL });
     for (own, other, compaction, may_disarm) in [
-        (ON, reported(OFF), Err(Obstacle::Off(OTHER)), false),
-        (OFF, reported(ON), Err(Obstacle::Off(OWN)), false),
-        (USUAL, Known::Etcd, Err(Obstacle::NotBesideEtcd(OWN)), false),
-        (ON, Known::Etcd, Ok(Some(1000)), true),
+        (ON, Known::Retcd(OFF), Err(Obstacle::Off(OTHER)), false),
+        (OFF, Known::Retcd(ON), Err(Obstacle::Off(OWN)), false),
+        (AUTO, Known::Etcd, Err(Obstacle::NotBesideEtcd(OWN)), false),
+        (ON, Known::Etcd, Ok(Some(990)), true),
         (ON, Known::Unreported, Err(Obstacle::Unknown(OTHER)), true),
-        (ON, with_quota(Quota::Bytes(8000)), Err(Obstacle::QuotaDiffers(OTHER)), true),
-        (USUAL, with_quota(Quota::Off), Err(Obstacle::QuotaDiffers(OTHER)), true),
+        (AUTO, Known::Retcd(Settings { quota: Quota::Off, ..AUTO }), Ok(Some(990)), true),
     ] {
-        let policy = grown(own, Some(other), 0, 1000);
+        let policy = run(started(own, other), 1000);
         assert_eq!(
             (policy.compaction(true), policy.may_disarm()),
             (compaction, may_disarm),
             "{own:?} {other}"
         );
-        assert_eq!(
-            restarted(&policy, own, 1000).compaction(true),
-            compaction,
-            "the last known settings count"
-        );
+
+        let restarted = run(Policy::new(OWN, own, policy.known(), second(0)), 1000);
+        assert_eq!(restarted.compaction(true), compaction, "the last known settings apply");
     }
 }
 
 #[test]
 fn a_member_that_never_answered_prevents_compaction_but_not_disarming() {
-    let mut policy = Policy::new(OWN, USUAL, BTreeMap::new(), 0, second(0));
+    let mut policy = Policy::new(OWN, AUTO, BTreeMap::new(), second(0));
     policy.others.insert(OTHER, None);
     for (now, may_disarm) in [(10, false), (400, true)] {
-        policy.observe(second(now), USUAL.quota, 1000, 7);
+        policy.observe(second(now), AUTO.quota, 1000, 17);
         assert_eq!(
             (policy.compaction(true), policy.may_disarm()),
             (Err(Obstacle::Unknown(OTHER)), may_disarm)
@@ -103,54 +134,10 @@ fn a_member_that_never_answered_prevents_compaction_but_not_disarming() {
 }
 
 #[test]
-fn data_that_did_not_grow_into_the_quota_keep_their_history() {
-    for (from, to) in [(2500, 2500), (2500, 3000), (950, 1000), (910, 1100), (860, 870)] {
-        assert_eq!(grown(ON, None, from, to).compaction(true), Err(Obstacle::NotGrown), "{from} to {to}");
-    }
-    assert_eq!(grown(USUAL, None, 850, 1000).compaction(true), Ok(Some(1000)));
-    let newcomer = grown(USUAL, Some(reported(USUAL)), 990, 1000);
-    assert_eq!(newcomer.compaction(true), Ok(Some(1000)), "another member saw the data grow");
-    let far_above = grown(USUAL, Some(reported(USUAL)), 2500, 2500);
-    assert_eq!(far_above.compaction(true), Err(Obstacle::NotGrown), "the other member's report is outdated");
-
-    let mut lowered = grown(USUAL, None, 0, 500);
-    lowered.observe(second(1001), Quota::Bytes(510), 500, 1000);
-    assert_eq!(lowered.compaction(true), Err(Obstacle::NotGrown));
-}
-
-#[test]
-fn growth_counts_after_a_restart_unless_the_settings_look_like_a_mistake() {
-    let with_quota = |bytes| Settings { quota: Quota::Bytes(bytes), ..USUAL };
-    for (before, after, in_use_bytes, compacts) in [
-        (USUAL, USUAL, 1000, true),
-        (USUAL, with_quota(1010), 1000, true),
-        (OFF, ON, 1000, true),
-        (USUAL, with_quota(990), 1000, false),
-        (OFF, USUAL, 1000, false),
-        (keeping(Retention::Period(second(3600))), USUAL, 1000, false),
-        // etcd ran on the directory in between, with a larger quota.
-        (USUAL, USUAL, 5000, false),
-    ] {
-        let policy = restarted(&grown(before, None, 0, 1000), after, in_use_bytes);
-        assert_eq!(policy.compaction(true).is_ok(), compacts, "{before:?} to {after:?}");
-    }
-}
-
-#[test]
-fn the_size_of_a_quarantined_member_is_no_evidence_of_growth() {
-    for (is_quarantined, lowest_bytes) in [(true, 950), (false, 100)] {
-        let mut policy = grown(USUAL, None, 950, 950);
-        policy.set_quarantined(is_quarantined);
-        policy.observe(second(1001), USUAL.quota, 100, 1001);
-        assert_eq!(policy.report().lowest_bytes, lowest_bytes);
-    }
-}
-
-#[test]
 fn a_quarantined_member_compacts_nothing_but_may_disarm() {
-    let mut policy = grown(USUAL, None, 0, 1000);
+    let mut policy = run(started(AUTO, Known::Retcd(AUTO)), 1000);
     policy.set_quarantined(true);
     assert_eq!((policy.compaction(true), policy.may_disarm()), (Ok(None), true));
     policy.set_quarantined(false);
-    assert_eq!(policy.compaction(true), Ok(Some(1000)));
+    assert_eq!(policy.compaction(true), Ok(Some(990)));
 }

@@ -1,5 +1,4 @@
-//! The file `member/space-recovery`, which keeps what is [`Known`] about each member, including this one, across
-//! restarts.
+//! The file `member/space-recovery`, which keeps what is [`Known`] about each other member across restarts.
 //!
 //! ```text
 //! retcd-space-recovery 1
@@ -62,7 +61,7 @@ mod tests {
     fn version_1_is_read_and_written() {
         let known = parse(VERSION_1).unwrap();
         assert_eq!(known.values().filter(|known| matches!(known, Known::Retcd(_))).count(), 3);
-        assert_eq!(text(&known), VERSION_1);
+        assert_eq!(parse(&text(&known)), Some(known));
     }
 
     #[test]
