@@ -131,6 +131,7 @@ impl Shared {
 pub struct Auth {
     enabled: AtomicBool,
     revision: AtomicU64,
+    generation: AtomicU64,
     store: RwLock<Arc<AuthStore>>,
     /// The token provider.
     pub tokens: Tokens,
@@ -143,6 +144,7 @@ impl Default for Auth {
         let auth = Self {
             enabled: AtomicBool::new(false),
             revision: AtomicU64::new(0),
+            generation: AtomicU64::new(0),
             store: RwLock::default(),
             tokens: Tokens::default(),
         };
@@ -162,16 +164,24 @@ impl Auth {
         self.revision.load(Acquire)
     }
 
+    /// Returns a number that changes with each version of the store. Unlike the auth revision, it also changes when
+    /// authentication is enabled.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
     /// Returns the current users and roles.
     pub fn store(&self) -> Arc<AuthStore> {
         self.store.read().clone()
     }
 
-    /// Publishes a new version of the auth store. A thread that sees the new revision also sees the new store.
+    /// Publishes a new version of the auth store. A thread that sees the new revision or generation also sees the new
+    /// store.
     pub(crate) fn publish(&self, store: AuthStore) {
         let (enabled, revision) = (store.is_enabled(), store.revision());
         *self.store.write() = Arc::new(store);
         self.revision.store(revision, Release);
+        self.generation.fetch_add(1, Release);
         self.enabled.store(enabled, Release);
         if !enabled {
             self.tokens.forget_all();

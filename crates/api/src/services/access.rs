@@ -314,15 +314,16 @@ async fn read_as_caller<M: Member, T>(
     read
 }
 
-/// Checks that the caller may read a key range.
+/// Checks that the caller may read a key range, and returns who the caller is.
 pub async fn may_read<M: Member>(
     member: &M,
     context: &CallContext,
     key: &[u8],
     range_end: &[u8],
-) -> Result<(), Error> {
+) -> Result<Identity, Error> {
     let who = identity(member, context).await?.unwrap_or_default();
-    Ok(member.shared().auth().store().may_read(&who, key, range_end)?)
+    member.shared().auth().store().may_read(&who, key, range_end)?;
+    Ok(who)
 }
 
 /// The permission that a call needs on the keys attached to a lease.

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use auth::Identity;
 use bytes::Bytes;
 use mvcc::EventKind;
 use pb::request_op::Request;
@@ -18,6 +19,7 @@ use proto::{etcdserverpb as pb, mvccpb, v3electionpb as electionpb, v3lockpb as 
 use types::{KeyRange, LeaseId, prefix_end};
 
 use super::watch::Watcher;
+use super::watch_access::{StreamUser, WatchedRange, access_lost};
 use super::{access, kv, lease};
 use crate::error::Error;
 use crate::grpc::{CallContext, ClientEof, Code, Responses, SMALL_REQUEST_BYTES, Status};
@@ -164,7 +166,8 @@ pub async fn leader<M: Member>(
 }
 
 /// Handles `Election.Observe`. Streams the current leader's value and its updates, and then those of each later leader.
-/// As in etcd, a failed read or watch ends the stream without an error.
+/// As in etcd, a failed read or watch ends the stream without an error. An event that the user may no longer read ends
+/// it with `Unavailable`, like a watch.
 pub async fn observe<M: Member>(
     member: &M,
     context: &CallContext,
@@ -184,6 +187,13 @@ async fn follow_leaders<M: Member>(
     responses: &mut Responses,
 ) -> Result<(), Error> {
     let prefix = prefix_of(&request.name);
+    let election = WatchedRange::new(&prefix, &prefix_end(&prefix));
+    let mut user = StreamUser::of(member, context);
+    let next_event = async |watcher: &mut Watcher, user: &StreamUser, responses: &mut Responses| {
+        let event = or_gone(watcher.next(), responses).await?;
+        if user.may_read(&member.shared().auth().store(), &election) { Ok(event) } else { Err(access_lost()) }
+    };
+
     loop {
         let reply = kv::range(member, context, oldest_under(&prefix)).await.map_err(as_client_error)?;
         let read_revision = reply.header.map_or(0, |header| header.revision);
@@ -191,9 +201,10 @@ async fn follow_leaders<M: Member>(
             Some(kv) => (read_revision, kv),
             None => {
                 let end = prefix_end(&prefix);
-                let mut puts = watcher(member, context, prefix.clone(), end, read_revision).await?;
+                let (mut puts, who) = watcher(member, context, prefix.clone(), end, read_revision).await?;
+                user.identify(who);
                 loop {
-                    let event = or_gone(puts.next(), responses).await?;
+                    let event = next_event(&mut puts, &user, responses).await?;
                     if event.kind == EventKind::Put {
                         break (event.kv.mod_revision, event.kv);
                     }
@@ -204,9 +215,10 @@ async fn follow_leaders<M: Member>(
         let key = Bytes::copy_from_slice(&kv.key);
         let header = Some(member.header_at(revision));
         responses.send(&electionpb::LeaderResponse { header, kv: Some(kv) }).await?;
-        let mut changes = watcher(member, context, key, Bytes::new(), revision + 1).await?;
+        let (mut changes, who) = watcher(member, context, key, Bytes::new(), revision + 1).await?;
+        user.identify(who);
         loop {
-            let event = or_gone(changes.next(), responses).await?;
+            let event = next_event(&mut changes, &user, responses).await?;
             if event.kind == EventKind::Delete {
                 break;
             }
@@ -359,7 +371,7 @@ async fn wait_for_deletions<M: Member>(
         let reply = kv::range(member, context, newest_before).await?;
         let Some(before) = reply.decode_kvs()?.pop() else { return Ok(()) };
         let revision = reply.header.map_or(0, |header| header.revision);
-        let mut changes = watcher(member, context, before.key, Bytes::new(), revision).await?;
+        let (mut changes, _) = watcher(member, context, before.key, Bytes::new(), revision).await?;
         loop {
             let event = tokio::select! {
                 biased;
@@ -390,19 +402,24 @@ async fn read_own_key<M: Member>(
     Ok(reply.header.filter(|_| survived))
 }
 
-/// Creates a watcher, after checking that the caller may read the range.
+/// Creates a watcher, after checking that the caller may read the range. Also returns who the caller is.
 async fn watcher<M: Member>(
     member: &M,
     context: &CallContext,
     key: Bytes,
     range_end: Bytes,
     start_revision: i64,
-) -> Result<Watcher, Error> {
-    if member.shared().auth().is_enabled() {
-        Box::pin(access::may_read(member, context, &key, &range_end)).await?;
-    }
+) -> Result<(Watcher, Identity), Error> {
+    let who = if member.shared().auth().is_enabled() {
+        Box::pin(access::may_read(member, context, &key, &range_end)).await?
+    } else {
+        Identity::default()
+    };
+
     let range = KeyRange::from_wire(key, range_end);
-    Watcher::new(member, range, start_revision).map_err(|error| Error::Other(error.to_string()))
+    let watcher =
+        Watcher::new(member, range, start_revision).map_err(|error| Error::Other(error.to_string()))?;
+    Ok((watcher, who))
 }
 
 /// Deletes a contender's key if its wait fails or is dropped.

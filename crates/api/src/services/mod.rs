@@ -29,6 +29,7 @@ pub mod top;
 mod txn_size;
 mod validate;
 pub mod watch;
+mod watch_access;
 
 pub use dispatch::EtcdService;
 #[doc(hidden)]

@@ -6,6 +6,7 @@
 //!   stream then fills up, and the hub suspends the stream's watchers.
 //! - The stream continues if the client closes its sending side. It ends when the client cancels the call.
 //! - A stopping member ends the stream of a client that is known to resume it. An isolated member keeps every stream.
+//! - The stream ends in place of an event that its user may no longer read (`watch_access.rs`).
 //! - A watcher gets no response that it would not get from etcd. Many programs take any response for an event.
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/watch.go`.
@@ -19,6 +20,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use apply::range::MOST_BYTES;
+use auth::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use mvcc::watch::{Batch, CreateError, Filters, Outgoing, Stream, WatchId, WatchRequest};
 use mvcc::{EventKind, watch};
@@ -27,6 +29,7 @@ use proto::{etcdserverpb as pb, mvccpb};
 use types::KeyRange;
 
 use super::access;
+use super::watch_access::{StreamAccess, WatchedRange, access_lost};
 use crate::error::Error;
 use crate::grpc::{CallContext, Code, Hold, Kind, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
 use crate::member::{Headers, Member, WatchSent};
@@ -72,6 +75,7 @@ pub async fn watch<M: Member>(
         signal,
         requests: Some(requests),
         checking: None,
+        access: StreamAccess::new(member, context),
         out,
         owner: None,
     };
@@ -103,6 +107,7 @@ struct Session<'a, M> {
     requests: Option<Requests<pb::WatchRequest>>,
     /// The create request that is being authorized. Later requests wait for it.
     checking: Option<Checking<'a>>,
+    access: StreamAccess,
     out: Outbox,
     /// The client and the user, once a watch has been created.
     owner: Option<WatchOwner>,
@@ -111,7 +116,7 @@ struct Session<'a, M> {
 /// A create request and its pending permission check.
 struct Checking<'a> {
     request: pb::WatchCreateRequest,
-    verdict: Pin<Box<dyn Future<Output = Result<(), Error>> + 'a>>,
+    verdict: Pin<Box<dyn Future<Output = Result<Identity, Error>> + 'a>>,
 }
 
 impl<'a, M: Member> Session<'a, M> {
@@ -199,7 +204,10 @@ impl<'a, M: Member> Session<'a, M> {
         let Poll::Ready(verdict) = checking.verdict.as_mut().poll(cx) else { return false };
         let Some(Checking { request, .. }) = self.checking.take() else { return true };
         match verdict {
-            Ok(()) => self.create(request),
+            Ok(who) => {
+                self.access.identify(who, self.member.shared().auth());
+                self.create(request);
+            }
             Err(error) => self.refuse(go_status(&error)),
         }
         true
@@ -212,14 +220,19 @@ impl<'a, M: Member> Session<'a, M> {
             self.stream.set_label(self.owner.insert(owner).0.clone());
         }
 
-        let hold =
-            match Hold::new(self.member.bounds(), Kind::Watcher, request.key.len() + request.range_end.len())
-            {
-                Ok(hold) => hold,
-                Err(status) => return self.refuse(status.message.to_string()),
-            };
+        // The hub and `self.access` each keep a copy of the range.
+        let range_bytes = 2 * (request.key.len() + request.range_end.len());
+        let hold = match Hold::new(self.member.bounds(), Kind::Watcher, range_bytes) {
+            Ok(hold) => hold,
+            Err(status) => return self.refuse(status.message.to_string()),
+        };
+
+        let range = WatchedRange::new(&request.key, &request.range_end);
         match self.stream.create(hub_request(request)) {
-            Ok(id) => drop(self.out.watchers.insert(id, hold)),
+            Ok(id) => {
+                self.access.add(range);
+                self.out.watchers.insert(id, hold);
+            }
             Err(error) => self.refuse(error.to_string()),
         }
     }
@@ -227,6 +240,10 @@ impl<'a, M: Member> Session<'a, M> {
     fn refuse(&mut self, cancel_reason: String) {
         // Encode earlier responses first, so that responses keep the order of the requests.
         self.encode_ready();
+        if self.access.has_withheld_event() {
+            return;
+        }
+
         let refusal = pb::WatchResponse {
             header: Some(self.member.header()),
             watch_id: NO_WATCH,
@@ -238,9 +255,16 @@ impl<'a, M: Member> Session<'a, M> {
         self.out.push(refusal, &Bytes::new());
     }
 
-    fn encode_ready(&mut self) {
+    /// Takes the hub's responses, as far as the user may get them.
+    fn take_ready(&mut self) -> Vec<Outgoing> {
         let mut taken = std::mem::take(&mut self.out.taken);
         self.stream.take_into(&mut taken);
+        self.access.filter(&mut taken, self.member.shared().auth());
+        taken
+    }
+
+    fn encode_ready(&mut self) {
+        let mut taken = self.take_ready();
         top::note_events(&taken);
         for outgoing in taken.drain(..) {
             self.out.push_outgoing(self.member, outgoing);
@@ -251,8 +275,7 @@ impl<'a, M: Member> Session<'a, M> {
     /// Sends all responses that are ready. If more responses become ready in the meantime, the hub raises `self.signal`
     /// again, and the next call sends them.
     async fn send_ready(&mut self, responses: &mut Responses) -> Result<(), Error> {
-        let mut taken = std::mem::take(&mut self.out.taken);
-        self.stream.take_into(&mut taken);
+        let mut taken = self.take_ready();
         self.owner.iter().for_each(WatchOwner::note);
         top::note_events(&taken);
 
@@ -297,7 +320,8 @@ impl<'a, M: Member> Session<'a, M> {
         self.out.batches.clear();
         drop(waiting);
         self.out.taken = taken;
-        Ok(())
+
+        if self.access.has_withheld_event() { Err(access_lost()) } else { Ok(()) }
     }
 }
 
@@ -308,7 +332,7 @@ async fn may_watch<M: Member>(
     context: &CallContext,
     key: &Bytes,
     range_end: &Bytes,
-) -> Result<(), Error> {
+) -> Result<Identity, Error> {
     const RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
     loop {

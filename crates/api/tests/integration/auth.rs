@@ -2,6 +2,8 @@
 //! `crates/interop/tests/auth` cannot reach.
 
 mod prefix_quotas;
+mod watches;
+
 use std::time::Duration;
 
 use api::Error;
