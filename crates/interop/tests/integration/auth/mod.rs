@@ -7,6 +7,7 @@ mod fuzz;
 mod join;
 mod leaks;
 mod logins;
+mod lost_access;
 mod offline;
 mod old_tokens;
 mod recovery;

@@ -1,6 +1,7 @@
 //! The state machine that coalesces client watches into shared watches on the cluster. It performs no I/O.
 //!
-//! Client watches on the same range form a *group*. A group has one or more *broadcasts*. Each broadcast is one watch
+//! Client watches on the same range with the same auth token form a *group*. Other tokens never share a watch, because
+//! the cluster must be able to stop the events of each user. A group has one or more *broadcasts*. Each is one watch
 //! on the cluster that requests previous values, and it delivers events to its *receivers*, the client watches. Each
 //! receiver filters the events through its own [`View`]. Over time, a group converges to one broadcast:
 //!
@@ -38,6 +39,8 @@ use super::outlet::{End, Outlet};
 const SHORT_HISTORY: i64 = 1000;
 /// The cluster's error messages for an auth token that is no longer valid.
 const EXPIRED_TOKEN_ERRORS: [&str; 2] = ["invalid auth token", "revision of auth store is old"];
+/// The cluster's error messages for a caller who may not read a range.
+const DENIAL_ERRORS: [&str; 2] = ["permission denied", "user name is empty"];
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 /// Identifies a client's watch stream.
@@ -51,7 +54,7 @@ pub(crate) struct BroadcastId(u64);
 type ReceiverId = (StreamId, i64);
 type Token = Option<Arc<str>>;
 
-/// The watched range, without the namespace prefix. Together with `needs_leader`, it identifies a group.
+/// The watched range, without the namespace prefix. Together with `needs_leader` and `token`, it identifies a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Range {
     pub(crate) key: Bytes,
@@ -59,6 +62,7 @@ pub(crate) struct Range {
     /// Whether the client asked for its stream to be closed when the cluster has no leader. Clients that differ in this
     /// setting never share a watch on the cluster, because the cluster would close that watch for both.
     pub(crate) needs_leader: bool,
+    pub(crate) token: Token,
 }
 
 /// A watch requested by a client.
@@ -74,7 +78,6 @@ pub(crate) struct Watch {
     pub(crate) header: pb::ResponseHeader,
     pub(crate) progress: bool,
     pub(crate) view: View,
-    pub(crate) token: Token,
     pub(crate) outlet: Arc<Outlet>,
 }
 
@@ -82,7 +85,7 @@ pub(crate) struct Watch {
 #[derive(Debug, PartialEq)]
 pub(crate) enum Effect {
     /// Start the watch for a broadcast.
-    Open { id: BroadcastId, range: Range, start_revision: i64, token: Token },
+    Open { id: BroadcastId, range: Range, start_revision: i64 },
     /// Cancel the watch for a broadcast.
     Close { id: BroadcastId },
 }
@@ -92,7 +95,6 @@ struct Receiver {
     next_revision: i64,
     progress: bool,
     view: View,
-    token: Token,
 }
 
 struct Broadcast {
@@ -101,7 +103,8 @@ struct Broadcast {
     /// The cluster's revision when this shared watch started. Events up to this revision are history that must be
     /// replayed.
     history_until: i64,
-    token: Token,
+    /// Whether the cluster has created this watch.
+    was_accepted: bool,
     receivers: BTreeMap<ReceiverId, Receiver>,
 }
 
@@ -160,7 +163,7 @@ impl Groups {
 
     /// Adds a watch, queues its `created` response and returns its ID. Refuses an ID that is in use.
     pub(crate) fn add(&mut self, watch: Watch) -> Option<i64> {
-        let Watch { stream, id, range, mut start_revision, header, progress, view, token, outlet } = watch;
+        let Watch { stream, id, range, mut start_revision, header, progress, view, outlet } = watch;
         let Some(id) = self.assign_id(stream, id) else {
             outlet.push(-1, &Body::refusal(DUPLICATE_ID.to_owned()));
             return None;
@@ -181,7 +184,7 @@ impl Groups {
         watches.insert(id, range.clone());
         outlet.set_watches(watches.len());
         let next_revision = start_revision;
-        let receiver = Receiver { outlet, next_revision, progress, view, token: token.clone() };
+        let receiver = Receiver { outlet, next_revision, progress, view };
         let joinable = group
             .broadcasts
             .iter_mut()
@@ -195,7 +198,13 @@ impl Groups {
         let next_revision = start_revision.min(self.newest_revision + 1);
         self.open(
             range,
-            Broadcast { next_revision, joinable_from: next_revision, history_until, token, receivers },
+            Broadcast {
+                next_revision,
+                joinable_from: next_revision,
+                history_until,
+                was_accepted: false,
+                receivers,
+            },
         );
         Some(id)
     }
@@ -216,8 +225,7 @@ impl Groups {
     fn open(&mut self, range: Range, broadcast: Broadcast) {
         self.last_broadcast += 1;
         let id = BroadcastId(self.last_broadcast);
-        let (start_revision, token) = (broadcast.next_revision, broadcast.token.clone());
-        self.effects.push(Effect::Open { id, range: range.clone(), start_revision, token });
+        self.effects.push(Effect::Open { id, range: range.clone(), start_revision: broadcast.next_revision });
         self.ranges.insert(id, range.clone());
         self.coalesced += broadcast.receivers.len() as i64 - 1;
         self.groups.entry(range).or_default().broadcasts.insert(id, broadcast);
@@ -276,6 +284,11 @@ impl Groups {
         let Some(group) = self.groups.get_mut(range) else { return };
         let shares = group.broadcasts.len() > 1;
         let Some(broadcast) = group.broadcasts.get_mut(&id) else { return };
+        if response.created && !response.canceled {
+            broadcast.was_accepted = true;
+            return;
+        }
+
         if let Some(header) = response.header {
             group.header = header;
             self.newest_revision = self.newest_revision.max(header.revision);
@@ -352,28 +365,32 @@ impl Groups {
     ///
     /// The affected client watches are canceled, and a new broadcast is started for the others.
     ///
-    /// An expired token is a special case. A running watch outlives its token, but cannot be resumed with it. The proxy
-    /// closes the streams of the clients with that token instead of canceling their watches, so that they reconnect
-    /// with a new token.
+    /// If the cluster refuses to resume the watch, the proxy closes the clients' streams instead, as a member does. They
+    /// then reconnect with a new token, or report the refusal. A watch that was never accepted is canceled, because its
+    /// client would otherwise reconnect forever.
     fn canceled(&mut self, id: BroadcastId, response: &pb::WatchResponse) {
         let Some(range) = self.ranges.get(&id).cloned() else { return };
         let Some(broadcast) = self.close(id) else { return };
-        let has_expired_token = EXPIRED_TOKEN_ERRORS.iter().any(|text| response.cancel_reason.contains(text));
+        let is_one_of = |errors: &[&str]| errors.iter().any(|text| response.cancel_reason.contains(text));
+        let end = if is_one_of(&EXPIRED_TOKEN_ERRORS) {
+            Some(End::ExpiredToken)
+        } else if broadcast.was_accepted && is_one_of(&DENIAL_ERRORS) {
+            Some(End::AccessLost)
+        } else {
+            None
+        };
+
         // Clear `created`, because the client watches have already received their `created` response.
         let body = Body::new(&pb::WatchResponse { created: false, ..response.clone() });
-        let Broadcast { next_revision, history_until, token, mut receivers, .. } = broadcast;
+        let Broadcast { next_revision, mut receivers, .. } = broadcast;
         receivers.retain(|(stream, watch), receiver| {
             // The canceled cluster watch has delivered all events before its `next_revision`, so no client watch needs
             // to resume earlier than that.
             receiver.next_revision = receiver.next_revision.max(next_revision);
-            let stays = match response.compact_revision {
-                0 => receiver.token != token,
-                compacted => receiver.next_revision >= compacted,
-            };
-            if !stays && has_expired_token {
-                // Close the client's whole stream, so that it reconnects with a new token. The stream's task removes
-                // this watch when it exits.
-                receiver.outlet.end(End::ExpiredToken);
+            let stays = response.compact_revision != 0 && receiver.next_revision >= response.compact_revision;
+            if !stays && let Some(end) = end {
+                // The stream's task removes this watch when it exits.
+                receiver.outlet.end(end);
             } else if !stays {
                 receiver.outlet.push(*watch, &body);
                 if let Some(watches) = self.streams.get_mut(stream) {
@@ -383,17 +400,22 @@ impl Groups {
             }
             stays
         });
-        let Some(first) = receivers.values().min_by_key(|receiver| receiver.next_revision) else { return };
-        let (wanted, token) = (first.next_revision, first.token.clone());
+        let Some(wanted) = receivers.values().map(|receiver| receiver.next_revision).min() else { return };
         // Resume at the oldest revision that a remaining client needs. As for a new watch, never start beyond the next
         // revision of the cluster, even if the client asked for a future revision.
         let next_revision = wanted.min(self.newest_revision + 1).max(response.compact_revision);
         // After a compaction, the new cluster watch counts as caught up only when it has replayed all events up to the
         // newest known revision.
-        let history_until = if response.compact_revision == 0 { history_until } else { self.newest_revision };
+        let history_until = self.newest_revision;
         self.open(
             range.clone(),
-            Broadcast { next_revision, joinable_from: next_revision, history_until, token, receivers },
+            Broadcast {
+                next_revision,
+                joinable_from: next_revision,
+                history_until,
+                was_accepted: false,
+                receivers,
+            },
         );
         if let (Some(group), Some(header)) = (self.groups.get_mut(&range), response.header) {
             group.header = header;

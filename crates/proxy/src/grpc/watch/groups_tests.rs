@@ -18,7 +18,7 @@ struct Bench {
 }
 
 fn range(key: &'static str) -> Range {
-    Range { key: key.into(), range_end: Bytes::new(), needs_leader: false }
+    Range { key: key.into(), range_end: Bytes::new(), needs_leader: false, token: None }
 }
 
 impl Bench {
@@ -33,12 +33,11 @@ impl Bench {
         self.groups.add(Watch {
             stream: StreamId(stream),
             id: 0,
-            range: Range { needs_leader: self.needs_leader, ..range("k") },
+            range: Range { needs_leader: self.needs_leader, token: token.map(Into::into), ..range("k") },
             start_revision,
             header,
             progress,
             view: View::default(),
-            token: token.map(Into::into),
             outlet,
         });
         self.settle();
@@ -49,9 +48,9 @@ impl Bench {
     fn settle(&mut self) {
         for effect in self.groups.take_effects() {
             match effect {
-                Effect::Open { id, start_revision, token, .. } => {
+                Effect::Open { id, start_revision, range } => {
                     assert!(self.open.insert(id));
-                    self.opened.push((id, start_revision, token));
+                    self.opened.push((id, start_revision, range.token));
                 }
                 Effect::Close { id } => assert!(self.open.remove(&id)),
             }
@@ -294,7 +293,7 @@ fn progress_reaches_subscribers_and_merges_broadcasts() {
 fn a_compaction_cancels_all_affected_watches() {
     let mut bench = Bench::default();
     bench.add_with(1, 5, 10, false, Some("a"));
-    bench.add_with(2, 5, 10, false, Some("b"));
+    bench.add_with(2, 5, 10, false, Some("a"));
     bench.respond(0, pb::WatchResponse { canceled: true, compact_revision: 8, created: true, ..at(10) });
     for stream in [1, 2] {
         let last = bench.received(stream).pop().unwrap();
@@ -312,16 +311,16 @@ fn a_compaction_spares_unaffected_watches() {
     bench.add_with(1, 0, 10, false, Some("a"));
     bench.events(0, &[11], 11);
     // These watches start later than the first and need no compacted revision.
-    bench.add_with(2, 60, 100, false, Some("b"));
-    bench.add_with(3, 50, 100, false, Some("c"));
-    bench.add_with(4, 500, 100, false, Some("d"));
+    bench.add_with(2, 60, 100, false, Some("a"));
+    bench.add_with(3, 50, 100, false, Some("a"));
+    bench.add_with(4, 500, 100, false, Some("a"));
     assert_eq!(bench.opened.len(), 1);
     // The stream to the cluster failed, and the revision at which it resumed had been compacted.
     bench.respond(0, pb::WatchResponse { canceled: true, compact_revision: 50, ..at(100) });
     let last = bench.received(1).pop().unwrap();
     assert!(last.canceled && last.compact_revision == 50);
     assert_eq!((bench.opened.len(), bench.open.len()), (2, 1));
-    assert_eq!((bench.opened[1].1, bench.opened[1].2.as_deref()), (50, Some("c")));
+    assert_eq!((bench.opened[1].1, bench.opened[1].2.as_deref()), (50, Some("a")));
     assert_eq!(bench.groups.coalesced, 2);
     bench.events(1, &[55, 60], 100);
     bench.events(1, &[500], 500);
@@ -366,20 +365,42 @@ fn leader_loss_ends_only_streams_that_require_a_leader() {
     assert_eq!(bench.seen(1), [11]);
 }
 
+/// Regression test: a user who had lost a permission kept receiving the events of another user's watch.
 #[test]
-fn a_lost_permission_does_not_affect_other_clients() {
+fn a_lost_permission_closes_only_the_streams_with_that_token() {
+    for (token, reason) in
+        [(Some("a"), "etcdserver: permission denied"), (None, "etcdserver: user name is empty")]
+    {
+        let mut bench = Bench::default();
+        bench.add_with(1, 0, 10, false, Some("b"));
+        bench.add_with(2, 0, 10, false, token);
+        bench.add_with(3, 0, 10, false, token);
+        assert_eq!((bench.opened.len(), bench.groups.coalesced), (2, 1));
+        bench.respond(1, pb::WatchResponse { created: true, ..at(10) });
+
+        bench.events(0, &[11], 11);
+        assert_eq!([1, 2, 3].map(|stream| bench.seen(stream)), [vec![11], vec![], vec![]]);
+
+        bench.respond(1, pb::WatchResponse { canceled: true, cancel_reason: reason.to_owned(), ..at(11) });
+        let ends = [1, 2, 3].map(|stream| bench.outlets[&stream].ended());
+        assert_eq!(ends, [None, Some(End::AccessLost), Some(End::AccessLost)]);
+        assert_eq!((bench.open.len(), bench.groups.coalesced), (1, 0));
+    }
+}
+
+#[test]
+fn a_watch_that_the_cluster_never_accepted_is_canceled() {
     let mut bench = Bench::default();
-    bench.add_with(1, 0, 10, false, Some("a"));
-    bench.add_with(2, 0, 10, false, Some("b"));
-    bench.events(0, &[11], 11);
+    bench.add(1, 0, 10);
+
     let reason = "etcdserver: permission denied".to_owned();
-    bench.respond(0, pb::WatchResponse { canceled: true, cancel_reason: reason.clone(), ..at(11) });
+    bench.respond(
+        0,
+        pb::WatchResponse { created: true, canceled: true, cancel_reason: reason.clone(), ..at(11) },
+    );
+
     assert_eq!(bench.received(1).pop().unwrap().cancel_reason, reason);
-    assert_eq!(bench.opened.len(), 2);
-    assert_eq!((bench.opened[1].1, bench.opened[1].2.as_deref()), (12, Some("b")));
-    bench.events(1, &[12], 12);
-    assert_eq!(bench.seen(2), [11, 12]);
-    assert_eq!(bench.groups.coalesced, 0);
+    assert_eq!(bench.outlets[&1].ended(), None);
 }
 
 /// Regression test: after a member restarted, the stream to the cluster was reopened with the client's original,

@@ -91,9 +91,7 @@ impl Hub {
             self.handle(input);
             for effect in self.groups.take_effects() {
                 match effect {
-                    Effect::Open { id, range, start_revision, token } => {
-                        self.open(id, range, start_revision, token);
-                    }
+                    Effect::Open { id, range, start_revision } => self.open(id, range, start_revision),
                     Effect::Close { id } => self.close(id),
                 }
             }
@@ -123,12 +121,12 @@ impl Hub {
         }
     }
 
-    fn open(&mut self, id: BroadcastId, range: Range, start_revision: i64, token: Option<Arc<str>>) {
+    fn open(&mut self, id: BroadcastId, range: Range, start_revision: i64) {
         log::debug!("watch", "key" => String::from_utf8_lossy(&range.key).into_owned());
-        let Range { mut key, mut range_end, needs_leader } = range;
+        let Range { mut key, mut range_end, needs_leader, token } = range;
         let stream = self.stream((token, needs_leader));
         self.namespace.add_prefix(&mut key, &mut range_end);
-        let mut watch = stream.watcher.watch(pb::WatchCreateRequest {
+        let mut watch = stream.watcher.watch_and_notify(pb::WatchCreateRequest {
             key,
             range_end,
             start_revision,

@@ -8,7 +8,7 @@
 //! Before it adds a watch, the proxy reads the range with the client's auth token. This checks the client's permission.
 //! Unless that read reaches the watch's start revision, it then asks the member that serves its watches for the current
 //! revision. The proxy can then confirm the watch immediately and attach it to a cluster watch that another client
-//! started.
+//! with the same token started.
 //!
 //! As in etcd's proxy, responses are never fragmented, and progress requests are not supported. Unlike etcd's proxy,
 //! this one keeps the watch ID that a client chooses, and closes the stream of a client
@@ -167,12 +167,12 @@ impl Stream<'_> {
                 key: request.key,
                 range_end: request.range_end,
                 needs_leader: self.context.requires_leader(),
+                token: self.token.clone(),
             },
             start_revision: request.start_revision,
             header,
             progress: request.progress_notify,
             view,
-            token: self.token.clone(),
             outlet: self.outlet.clone(),
         }
     }
@@ -206,6 +206,9 @@ impl Stream<'_> {
                 End::NoLeader => Status::new(Code::Unavailable, NO_LEADER),
                 // Clients treat `Unavailable` like a broken connection, so they log in again and reconnect.
                 End::ExpiredToken => Status::new(Code::Unavailable, "grpc proxy: the auth token has expired"),
+                End::AccessLost => {
+                    Status::new(Code::Unavailable, "grpc proxy: the user may no longer read a watched range")
+                }
             })?;
             let (mut frames, mut count) = (BytesMut::new(), 0);
             for (watch_id, body) in taken {

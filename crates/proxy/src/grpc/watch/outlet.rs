@@ -51,6 +51,8 @@ pub(crate) enum End {
     NoLeader,
     /// The client's auth token is no longer valid.
     ExpiredToken,
+    /// The client's user may no longer read the range of a watch.
+    AccessLost,
 }
 
 impl Outlet {
