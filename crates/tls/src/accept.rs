@@ -22,7 +22,7 @@ use crate::certificate::Certificate;
 use crate::crypto;
 use crate::negotiation;
 use crate::pair::KeyPair;
-use crate::revocation::RevocationList;
+use crate::revocable::{Revocable, Revoker};
 use crate::settings::{Report, Settings, SetupError, Versions};
 use crate::text;
 use crate::trust::{CaSet, Trust};
@@ -57,7 +57,7 @@ impl std::fmt::Debug for Acceptor {
 pub(crate) struct Rules {
     pub(crate) trust: Trust,
     pub(crate) allowed: Allowed,
-    pub(crate) revoked: Option<RevocationList>,
+    pub(crate) revoker: Option<Arc<Revoker>>,
 }
 
 /// The allowed common names and host names. A certificate must match at least one of them. If both lists are empty,
@@ -130,9 +130,11 @@ impl Acceptor {
             "" => None,
             file => Some(Trust::of_file(file, &report)?),
         };
-        let revoked =
-            Some(&settings.crl_file).filter(|file| !file.is_empty()).map(|file| RevocationList::new(file));
-        let rules = trust.map(|trust| Arc::new(Rules { trust, allowed: Allowed::new(settings), revoked }));
+        let revoker = match settings.crl_file.as_str() {
+            "" => None,
+            file => Some(Arc::new(Revoker::new(file, report.clone()))),
+        };
+        let rules = trust.map(|trust| Arc::new(Rules { trust, allowed: Allowed::new(settings), revoker }));
         let inner = Inner {
             provider,
             versions: settings.versions,
@@ -184,7 +186,7 @@ impl Acceptor {
     {
         let inner = &self.0;
         // The box keeps the handshake's state out of the task of an established connection.
-        let stream = match Box::pin(inner.negotiate(io, record)).await {
+        let mut stream = match Box::pin(inner.negotiate(Revocable::new(io), record)).await {
             Ok(stream) => stream,
             Err((error, io)) => {
                 let is_silent = error.kind() == io::ErrorKind::UnexpectedEof;
@@ -199,6 +201,10 @@ impl Acceptor {
         };
         if let (true, Some(remote), Some(leaf)) = (inner.check_address, remote, record.leaf()) {
             address::check(&leaf, remote.ip()).await.map_err(|reason| (reason, false))?;
+        }
+
+        if let Some(revoker) = inner.rules.as_ref().and_then(|rules| rules.revoker.as_ref()) {
+            revoker.watch(stream.get_mut().0, record.with(|details| std::mem::take(&mut details.serials)));
         }
         Ok(stream)
     }
@@ -227,9 +233,9 @@ impl Inner {
     /// Reads the client's offer, and completes the handshake. An error returns the connection, so that it can be drained.
     async fn negotiate<IO>(
         &self,
-        io: IO,
+        io: Revocable<IO>,
         record: &Arc<HandshakeRecord>,
-    ) -> Result<ServerStream<IO>, (io::Error, Option<IO>)>
+    ) -> Result<ServerStream<IO>, (io::Error, Option<Revocable<IO>>)>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
@@ -281,6 +287,8 @@ struct HandshakeDetails {
     reason: Option<String>,
     server_name: String,
     leaf: Option<Arc<Certificate>>,
+    /// The serial numbers of the presented certificates, if the listener has a revocation list.
+    serials: Vec<Vec<u8>>,
 }
 
 impl std::fmt::Debug for HandshakeRecord {
@@ -357,11 +365,13 @@ impl Verifier {
         let others = others.iter().map(|other| Certificate::parse(other)).collect::<Result<Vec<_>, _>>()?;
         verify(&leaf, &others, &self.cas.roots, Purpose::Client, now)?;
         self.rules.allowed.check(&leaf)?;
-        match &self.rules.revoked {
+        match &self.rules.revoker {
             None => Ok(()),
-            Some(list) => {
+            Some(revoker) => {
                 let presented: Vec<&Certificate> = std::iter::once(&*leaf).chain(&others).collect();
-                list.check(&presented)
+                let serials = presented.iter().map(|certificate| certificate.serial.clone()).collect();
+                self.record.with(|details| details.serials = serials);
+                revoker.list.check(&presented)
             }
         }
     }

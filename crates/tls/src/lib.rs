@@ -9,7 +9,7 @@
 //! - [`Acceptor`] and [`Connector`] perform handshakes. The certificate, key and revocation list are checked for
 //!   changes at every handshake, so replacing them needs no restart. CAs that are added to the CA file are trusted
 //!   immediately; removed ones stay trusted until a restart. Sessions are never resumed, so every connection is fully
-//!   verified.
+//!   verified. An accepted connection fails once the revocation list names its certificate ([`Revocable`]).
 //! - [`verify`](mod@verify) validates certificate chains. It follows Go's rules, because certificates that etcd accepts
 //!   must be accepted here too: version 1 certificates and self-signed CA certificates used as leaves are valid, and
 //!   expired CAs are not. AWS-LC checks the signatures.
@@ -51,6 +51,7 @@ mod platform;
 mod policy;
 mod released_names;
 mod reload;
+mod revocable;
 mod revocation;
 mod settings;
 #[doc(hidden)]
@@ -69,11 +70,12 @@ pub use generate::{GenerateError, Generated, self_signed};
 pub use info::CertificateInfo;
 #[doc(hidden)]
 pub use released_names::{Facts, Shown, authority};
+pub use revocable::Revocable;
 pub use settings::{Report, Settings, SetupError, Versions, Warning};
 pub use suites::{CipherSuites, SuiteError};
 pub use text::explain;
 
 /// The server's end of a TLS connection.
-pub type ServerStream<IO> = tokio_rustls::server::TlsStream<IO>;
+pub type ServerStream<IO> = tokio_rustls::server::TlsStream<Revocable<IO>>;
 /// The client's end of a TLS connection.
 pub type ClientStream<IO> = tokio_rustls::client::TlsStream<IO>;

@@ -2,18 +2,21 @@
 //! of its issuer and of the list's dates.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use keyfile::{Block, Text};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::Certificate;
 use crate::files::{FileError, content, read};
-use crate::reload::Reloading;
+use crate::reload::{Reloading, Stale};
 use crate::verify::VerifyError;
+
+type Serials = HashSet<Vec<u8>>;
 
 pub(crate) struct RevocationList {
     path: String,
-    serials: Reloading<HashSet<Vec<u8>>>,
+    serials: Reloading<Serials>,
 }
 
 impl RevocationList {
@@ -21,10 +24,18 @@ impl RevocationList {
         Self { path: path.to_owned(), serials: Reloading::lazy(&[path]) }
     }
 
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the serial numbers that the file revokes now.
+    pub(crate) fn current(&self) -> Result<Arc<Serials>, Stale<Serials>> {
+        self.serials.current(|_| load_list(&self.path))
+    }
+
     /// Fails if one of the certificates is revoked, or if the list cannot be read.
     pub(crate) fn check(&self, presented: &[&Certificate]) -> Result<(), VerifyError> {
-        let revoked = self.serials.current(|_| load_list(&self.path));
-        let revoked = revoked.map_err(|stale| VerifyError::RevocationList(stale.error.to_string()))?;
+        let revoked = self.current().map_err(|stale| VerifyError::RevocationList(stale.error.to_string()))?;
 
         match presented.iter().find(|certificate| revoked.contains(&certificate.serial)) {
             None => Ok(()),

@@ -24,6 +24,8 @@ use tokio::net::TcpStream;
 use crate::support::*;
 
 const WHO: &str = "/test.Test/Who";
+const CRL_FILE: &str = "ca.crl";
+const CLIENT_SERIAL: u64 = 2;
 const BIG_BYTES: usize = 32 << 20;
 /// An amount of data that fits into a connection's buffers.
 const SOME_BYTES: usize = 1 << 20;
@@ -78,7 +80,8 @@ struct Fixture {
     serving: Serving,
     rejected: Arc<Mutex<Vec<String>>>,
     connector: Connector,
-    _dir: tempfile::TempDir,
+    ca: Ca,
+    dir: tempfile::TempDir,
 }
 
 fn quiet() -> tls::Report {
@@ -88,13 +91,17 @@ fn quiet() -> tls::Report {
 fn start(options: Options, plain_too: bool) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let ca = Ca::new("ca").unwrap();
-    let settings = |name: &str| {
-        let issued = ca.issue(&Leaf::new(name, &["localhost", "127.0.0.1"])).unwrap();
+    let settings = |name: &str, serial| {
+        let issued = ca.issue(&Leaf { serial, ..Leaf::new(name, &["localhost", "127.0.0.1"]) }).unwrap();
         let (cert_file, key_file) = issued.write(dir.path(), name).unwrap();
         let trusted_ca_file = ca.write(dir.path(), "ca").unwrap();
         Settings { cert_file, key_file, trusted_ca_file, ..Settings::default() }
     };
-    let acceptor = Acceptor::new(&settings("server"), &["h2", "http/1.1"], quiet()).unwrap();
+    let crl_file = dir.path().join(CRL_FILE).display().to_string();
+    std::fs::write(&crl_file, ca.revoke(&[]).unwrap()).unwrap();
+
+    let acceptor =
+        Acceptor::new(&Settings { crl_file, ..settings("server", 1) }, &["h2", "http/1.1"], quiet()).unwrap();
     let rejected = Arc::new(Mutex::new(Vec::new()));
     let sink = rejected.clone();
     let on_rejected = Arc::new(move |_: &str, rejected: &tls::Rejected| {
@@ -104,8 +111,8 @@ fn start(options: Options, plain_too: bool) -> Fixture {
     let workers = Arc::new(Workers::start(2, "test").unwrap());
     let listener = Listener::tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     let serving = grpc::serve(&workers, listener, options, Test).unwrap();
-    let connector = Connector::new(&settings("alice"), &["h2", "http/1.1"], quiet()).unwrap();
-    Fixture { _workers: workers, serving, rejected, connector, _dir: dir }
+    let connector = Connector::new(&settings("alice", CLIENT_SERIAL), &["h2", "http/1.1"], quiet()).unwrap();
+    Fixture { _workers: workers, serving, rejected, connector, ca, dir }
 }
 
 impl Fixture {
@@ -124,6 +131,29 @@ impl Fixture {
         let answer = client.unary(WHO, &PutRequest::default()).await.only::<PutResponse>();
         String::from_utf8(answer.prev_kv.unwrap().key.to_vec()).unwrap()
     }
+}
+
+#[tokio::test]
+async fn a_revocation_closes_idle_and_streaming_connections() {
+    let fixture = start(Options::default(), false);
+    let (grpc, connection) = h2::client::handshake(fixture.connect().await).await.unwrap();
+    let grpc_connection = tokio::spawn(connection);
+    let grpc = Client { send: grpc };
+    assert_eq!(grpc.unary(WHO, &PutRequest::default()).await.code(), 0);
+
+    let (mut idle, mut streaming) = (fixture.connect().await, fixture.connect().await);
+    for (connection, path) in [(&mut idle, "/"), (&mut streaming, "/stream")] {
+        connection.write_all(format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes()).await.unwrap();
+        assert_eq!(within(connection.read_u8()).await.unwrap(), b'H');
+    }
+
+    std::fs::write(fixture.dir.path().join(CRL_FILE), fixture.ca.revoke(&[CLIENT_SERIAL]).unwrap()).unwrap();
+
+    for mut connection in [idle, streaming] {
+        let end = within(connection.read_to_end(&mut Vec::new())).await.unwrap_err();
+        assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof);
+    }
+    assert!(within(grpc_connection).await.unwrap().is_err());
 }
 
 #[tokio::test]

@@ -281,6 +281,43 @@ async fn the_revocation_list_is_read_at_each_handshake() {
     assert!(malformed.starts_with("x509: malformed crl: ") && malformed.contains("list.crl"), "{malformed}");
 }
 
+/// Regression test: the open connections of a revoked certificate kept their access.
+#[tokio::test]
+async fn a_reloaded_list_closes_only_the_connections_that_it_names() {
+    let (certs, ca) = (CertDir::new(), Ca::new("ca").unwrap());
+    let (server, alice) = pair(&certs, &ca, &Leaf { serial: 5, ..Leaf::new("alice", &[]) });
+    let bob =
+        certs.settings(&ca.issue(&Leaf { serial: 6, ..Leaf::new("bob", &[]) }).unwrap(), "bob", Some(&ca));
+    let server = Settings { crl_file: certs.text("list.crl"), ..server };
+    fs::write(&server.crl_file, ca.revoke(&[7]).unwrap()).unwrap();
+
+    let (sink, mut warnings) = tokio::sync::mpsc::unbounded_channel();
+    let report: Report = Arc::new(move |warning| drop(sink.send(warning.text.clone())));
+    let acceptor = Acceptor::new(&server, &["h2"], report).unwrap();
+    let connect = async |settings: &Settings| {
+        let ((near, far), connector) = (tokio::io::duplex(1 << 16), connector(settings));
+        let (accepted, connected) =
+            tokio::join!(acceptor.accept(near, None), connector.connect(far, "localhost"));
+        (accepted.unwrap().0, connected.unwrap())
+    };
+    let (mut alice, mut bob) = (connect(&alice).await, connect(&bob).await);
+
+    // The list that is cut off names alice.
+    let list = ca.revoke(&[5]).unwrap();
+    fs::write(&server.crl_file, &list[..list.len() - 1]).unwrap();
+    assert!(warnings.recv().await.unwrap().starts_with("failed to reload the CRL"));
+    alice.1.write_u8(1).await.unwrap();
+    assert_eq!(alice.0.read_u8().await.unwrap(), 1);
+
+    // The revocation wakes a read that is waiting.
+    fs::write(&server.crl_file, list).unwrap();
+    assert_eq!(alice.0.read_u8().await.unwrap_err().to_string(), "the certificate was revoked");
+    assert!(alice.0.write_u8(2).await.is_err() || alice.0.flush().await.is_err());
+
+    bob.1.write_u8(3).await.unwrap();
+    assert_eq!(bob.0.read_u8().await.unwrap(), 3);
+}
+
 #[tokio::test]
 async fn a_version_1_crl_rejects_only_the_revoked_certificate() {
     for (serial, is_accepted) in [(0x00ab_cdef, false), (7, true)] {

@@ -54,7 +54,7 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
         reissue_advice(&dir, &certificate)
     );
     text.extend(members.iter().map(|member| format!("  {}\n", word(&member.join(LIST_FILE)))));
-    text += "A member then refuses new connections with that certificate. Open connections continue.\n";
+    text += "A member then refuses that certificate, and closes its connections. A member of etcd, or of retcd before 0.10.0, keeps them until it restarts.\n";
     text.extend(members.iter().filter_map(|member| warn_if_unused(member)));
     for (file, name) in other_cas {
         text +=
