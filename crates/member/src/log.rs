@@ -36,8 +36,8 @@ const MAX_ENTRIES_PER_ROUND: usize = 16 * 1024;
 /// bytes. The limit also keeps each round short. A very long round would look like a stalled disk, which makes a
 /// leader give up leadership.
 const MAX_BYTES_PER_ROUND: usize = 16 << 20;
-/// How long a new commit index may wait for other records to share their fsync. `--force-new-cluster` discards the
-/// entries after the stored commit index, so this bounds the acknowledged writes that it can lose. etcd's bound is 100 ms.
+/// How long a new commit index may wait for other records to share their fsync. Without a leader, a restarted member
+/// applies no entry after the stored commit index, and etcd's `--force-new-cluster` discards them. etcd's bound is 100 ms.
 const COMMIT_SYNC_DELAY: Duration = Duration::from_millis(50);
 /// If the last fsync took longer than this, a commit index gets no fsync of its own, which would delay the next write.
 const MAX_EXTRA_SYNC: Duration = Duration::from_millis(100);

@@ -1,12 +1,12 @@
 //! Implements `--force-new-cluster`, which restarts a member as a single-member cluster with its existing data.
 //!
-//! Uncommitted entries are dropped, because no quorum will ever decide on them. Conf changes that remove all other
-//! members are then appended as committed, in ascending order of ID. If this member is not a voter, it is first added
-//! or promoted, because a configuration needs a voter. The changes are applied like any others, which updates the
-//! stored membership.
+//! Unlike etcd, it keeps the entries after the stored commit index, because the cluster may have acknowledged them. It
+//! drops only the first uncommitted membership change and all that follows, because no quorum will ever decide on that
+//! change. A sole voter has no uncommitted entries, since its own WAL is the quorum.
 //!
-//! The stored commit index can lag behind the acknowledged writes. A sole voter does not depend on it, because its own
-//! WAL is the quorum. For other members, [`member::log`] bounds the lag, and some responses wait until there is none.
+//! Conf changes that remove all other members are then appended as committed, in ascending order of ID. If this member is
+//! not a voter, it is first added or promoted, because a configuration needs a voter. The changes are applied like any
+//! others, which updates the stored membership.
 //!
 //! **Source**: etcd `server/etcdserver/bootstrap.go`, `server/storage/util.go`.
 
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use membership::{Cluster, ConfChange, Member};
 use prost::Message;
 use proto::raftpb;
-use types::{ConfState, Entry, EntryKind, HardState, MemberId};
+use types::{ConfState, Entry, EntryKind, HardState, LogPosition, MemberId};
 
 use crate::log;
 
@@ -90,8 +90,16 @@ impl Known {
     }
 }
 
-/// Drops the uncommitted `entries`, appends the conf changes that make `own` the only member, and marks them as
-/// committed in `hard_state`. Returns the new entries, which the caller must write to the WAL.
+/// Drops the `entries` after `snapshot` if they belong to the Raft log that a leader has replaced with that snapshot.
+pub fn drop_replaced(entries: &mut Vec<Entry>, snapshot: LogPosition) {
+    if entries.first().is_some_and(|first| first.term < snapshot.term) {
+        entries.clear();
+    }
+}
+
+/// Drops the `entries` from the first uncommitted conf change on, appends the conf changes that make `own` the only
+/// member, and marks everything as committed in `hard_state`.
+/// Returns the new entries, which the caller must write to the WAL.
 ///
 /// `conf_state` and `records` are the membership at index `conf_index`. Later changes are taken from `entries`.
 ///
@@ -107,7 +115,8 @@ pub fn start_over(
 ) -> Result<Vec<Entry>, prost::DecodeError> {
     let mut known = Known::new(conf_state, records);
     for entry in entries.iter().filter(|entry| entry.index > conf_index) {
-        if entry.index > hard_state.commit && !known.is_sole_voter(own) {
+        let is_committed = entry.index <= hard_state.commit || known.is_sole_voter(own);
+        if !is_committed && entry.kind != EntryKind::Normal {
             break;
         }
         hard_state.commit = hard_state.commit.max(entry.index);
@@ -120,6 +129,11 @@ pub fn start_over(
             "entry-index" => first.index, "commit-index-from-wal" => hard_state.commit,
             "number-of-discarded-entries" => (entries.len() - committed) as u64);
         entries.truncate(committed);
+    }
+
+    // A crash can separate the entries of a new term from its hard state.
+    if let Some(last) = entries.last().filter(|last| last.term > hard_state.term) {
+        (hard_state.term, hard_state.vote) = (last.term, 0);
     }
 
     let changes = known.changes_to(own);
@@ -168,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_leave_and_the_tail_is_dropped() {
+    fn the_others_leave_and_an_uncommitted_membership_change_is_dropped() {
         let learner = Member { is_learner: true, ..member(9) };
         let mut entries = vec![
             entry(5, Some(ConfChange::Remove(MemberId(3)))),
@@ -205,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sole_voter_keeps_the_entries_after_its_stored_commit_index() {
+    fn the_tail_is_kept_up_to_its_first_uncommitted_membership_change() {
         let last_kept = |voters: &[u64], learners: &[u64], fifth, seventh| {
             let mut entries = vec![entry(5, fifth), entry(6, None), entry(7, seventh), entry(8, None)];
             let mut hard_state = HardState { term: 3, vote: 1, commit: 5 };
@@ -215,16 +229,36 @@ mod tests {
             hard_state.commit - added.len() as u64
         };
 
+        let add = |id| Some(ConfChange::Add(member(id)));
+        let remove = |id| Some(ConfChange::Remove(MemberId(id)));
+
         assert_eq!(last_kept(&[1], &[], None, None), 8);
-        assert_eq!(last_kept(&[1], &[2], None, None), 8, "a learner is not part of the quorum");
-        assert_eq!(last_kept(&[1, 2], &[], Some(ConfChange::Remove(MemberId(2))), None), 8);
-        assert_eq!(
-            last_kept(&[1], &[], None, Some(ConfChange::Add(member(2)))),
-            7,
-            "entry 8 needs two voters"
-        );
-        assert_eq!(last_kept(&[1, 2], &[], None, None), 5);
-        assert_eq!(last_kept(&[2], &[1], None, None), 5);
+        assert_eq!(last_kept(&[1, 2], &[], None, None), 8);
+        assert_eq!(last_kept(&[2], &[1], None, None), 8);
+        assert_eq!(last_kept(&[1, 2], &[], add(3), None), 8, "entry 5 is committed");
+
+        assert_eq!(last_kept(&[1, 2], &[], None, add(3)), 6);
+        assert_eq!(last_kept(&[1, 2], &[], None, remove(1)), 6);
+        assert_eq!(last_kept(&[2], &[1], None, Some(ConfChange::Promote(MemberId(1)))), 6);
+
+        assert_eq!(last_kept(&[1], &[], None, add(2)), 8, "a sole voter has committed its whole WAL");
+        assert_eq!(last_kept(&[1], &[2], None, add(3)), 8, "a learner is not part of the quorum");
+        assert_eq!(last_kept(&[1, 2], &[], remove(2), add(3)), 8);
+    }
+
+    #[test]
+    fn terms_never_decrease_in_the_forced_raft_log() {
+        let mut entries = vec![entry(5, None), entry(6, None)];
+        let mut hard_state = HardState { term: 2, vote: 2, commit: 4 };
+        let conf = ConfState::new(vec![1, 2], Vec::new());
+
+        drop_replaced(&mut entries, LogPosition { index: 4, term: 3 });
+        let added = start_over(MemberId(1), &mut entries, &mut hard_state, &conf, None, 4).unwrap();
+        assert_eq!(changes(&added), [(7, 3, ConfChange::Remove(MemberId(2)))]);
+        assert_eq!(hard_state, HardState { term: 3, vote: 0, commit: 7 });
+
+        drop_replaced(&mut entries, LogPosition { index: 4, term: 4 });
+        assert_eq!(entries, []);
     }
 
     /// Returns the last kept entry and the added changes, for member 1 whose entry 5 will be rejected.
@@ -268,7 +302,7 @@ mod tests {
             open_with(&disk, &Options { initial_cluster, force_new_cluster, ..Options::example() }).unwrap()
         };
 
-        // Entries 1 and 2 add the members. The database has applied entry 3, but not entry 4.
+        // Entries 1 and 2 add the members. The database has applied entry 3, but not entry 4, which is kept too.
         let disk = SimDisk::new();
         let mut parts = open(disk.clone(), false);
         let entries = [3, 4].map(|index| Entry { index, term: 1, ..Entry::default() });
@@ -283,6 +317,6 @@ mod tests {
         let restarted = disk.crash(Survival::Everything);
         open(restarted.clone(), true);
         let kinds: Vec<_> = read(&restarted).iter().map(|entry| entry.kind).collect();
-        assert_eq!(kinds[2..], [EntryKind::Normal, EntryKind::ConfChange]);
+        assert_eq!(kinds[2..], [EntryKind::Normal, EntryKind::Normal, EntryKind::ConfChange]);
     }
 }

@@ -124,6 +124,7 @@ pub(super) fn open_log(
     if options.force_new_cluster {
         let Configuration { conf_state, records, index } =
             configuration(backend, &metadata, &snapshot, options.max_learners)?;
+        force_new::drop_replaced(&mut entries, newest.position);
         let added = force_new::start_over(
             metadata.member,
             &mut entries,

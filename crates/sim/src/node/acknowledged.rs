@@ -3,7 +3,8 @@
 //! - After any crash, it knows that the membership changes that it acknowledged are committed. The operator may have
 //!   stopped a removed member on the strength of that response. The same holds for revocations and compactions.
 //! - After its process is killed, `--force-new-cluster` keeps the writes that it acknowledged, except for the most recent.
-//!   If its last fsync was fast, that also holds after a power failure.
+//!   Its files also show them as committed, which etcd's `--force-new-cluster` needs. If its last fsync was fast,
+//!   that also holds after a power failure.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -100,6 +101,8 @@ impl Node {
             ctx.stats.coverage.count_if(Situation::ForcedRestartAfterLastWrite, is_last && !is_stored);
         }
 
+        let stored_index =
+            self.running.as_ref().map_or(0, |running| running.backend.stored_consistent_position().index);
         let delayed_until =
             self.acknowledged.wal_delayed_until.max(self.paused_until).max(self.wal_stalled_until);
         let was_slow = self.acknowledged.synced_at < delayed_until + MAY_DROP;
@@ -107,6 +110,16 @@ impl Node {
         self.crash(ctx, Survival::Everything);
 
         let Some(write) = required else { return };
+        let recorded = recorded_commit_index(&copy).max(stored_index);
+        if recorded < write.index {
+            ctx.fail(format!(
+                "{} acknowledged entry {} at {} ms before it was killed, but its commit index is {recorded}",
+                self.name,
+                write.index,
+                (ctx.now - write.at) / MS
+            ));
+        }
+
         match self.revision_after_forced_restart(ctx, Arc::new(copy)) {
             Ok(revision) if revision >= write.revision => {}
             Ok(revision) => ctx.fail(format!(
@@ -168,4 +181,13 @@ impl Node {
         }
         Ok(parts.store.current_revision())
     }
+}
+
+/// Returns the commit index in the WAL on `disk`, or 0 if that cannot be read.
+fn recorded_commit_index(disk: &SimDisk) -> u64 {
+    let read = || {
+        let newest = wal::newest_valid_snapshot(disk, &Node::wal_dir(), |_| true)?.unwrap_or_default();
+        wal::read(disk, &Node::wal_dir(), newest.position)
+    };
+    read().map_or(0, |replayed| replayed.hard_state.commit)
 }

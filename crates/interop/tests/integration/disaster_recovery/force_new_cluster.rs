@@ -30,7 +30,7 @@ fn from_to(before: &Program, after: &Program) -> anyhow::Result<()> {
     survivor.run()?;
     wait_for_log(survivor, "forcing restart member")?;
     eventually("the others are gone", || Ok(members_of(survivor)? == 1))?;
-    // The commit of the very last entry may not be on disk, in which case that entry is dropped.
+    // The commit of the very last entry may not be on disk, in which case etcd drops that entry.
     ensure!(holds(survivor, "key/118")?);
     ctl(survivor).run(&["put", "alone", "now"])?.success()?;
     survivor.kill()?;
@@ -52,7 +52,7 @@ fn etcd_on_what_retcd_left_and_back() -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_was_not_committed_is_dropped_and_others_can_join() -> anyhow::Result<()> {
+fn the_tail_of_the_wal_is_kept_and_others_can_join() -> anyhow::Result<()> {
     // A long election timeout lets the put below reach the leader before it steps down.
     let patient = ["--election-timeout=5000"];
     let mut cluster = Cluster::start(&[&subject(), &subject(), &subject()], &patient)?;
@@ -69,8 +69,7 @@ fn what_was_not_committed_is_dropped_and_others_can_join() -> anyhow::Result<()>
     let survivor = &mut cluster.members[leader];
     survivor.add_args(&["--force-new-cluster"]);
     survivor.run()?;
-    wait_for_log(survivor, "discarding uncommitted WAL entries")?;
-    ensure!(!holds(survivor, "tail")? && holds(survivor, "before/0")?);
+    ensure!(holds(survivor, "tail")? && holds(survivor, "before/0")?);
     survivor.stop()?;
     survivor.add_args(&["--force-new-cluster=false"]);
     survivor.run()?;
