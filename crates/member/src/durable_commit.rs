@@ -1,8 +1,11 @@
-//! Decides which responses wait until the WAL has a durable commit index that covers their entry.
+//! Decides which responses wait until the member's own files hold their change.
 //!
-//! `--force-new-cluster` discards the entries after the stored commit index. etcd commits its database before it answers
-//! some changes, so it never loses those: a deleted user, for example, cannot come back. Here only the client's response
-//! waits. Applying continues, so a stalled disk delays no other request and no expiry of a lease.
+//! etcd commits its database before it answers some changes, so a deleted user, for example, cannot come back from a copy
+//! of that file. Here only the client's response waits. Applying continues, so a stalled disk delays no other request and
+//! no expiry of a lease.
+//!
+//! Lease revocations are too frequent for a database commit each. They wait until the WAL has a durable commit index that
+//! covers them.
 //!
 //! **Source**: etcd `server/storage/backend/batch_tx.go`, `server/storage/schema/auth.go`, `server/storage/mvcc/kvstore.go`.
 
@@ -15,34 +18,49 @@ use wal::Wal;
 
 use crate::RaftStatus;
 
-/// A client's request that must survive `--force-new-cluster` once it is answered.
+/// A client's request that the member's files must hold once it is answered.
 #[derive(Clone, Copy, Debug)]
-pub struct DurableChange {
-    was_only_member: bool,
+pub enum DurableChange {
+    /// A change of users or roles, a compaction or a disarmed alarm.
+    InDatabase,
+    Revocation {
+        was_only_member: bool,
+    },
+}
+
+/// What the response to a [`DurableChange`] waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    Nothing,
+    /// A commit of everything that has been applied.
+    DatabaseCommit,
+    /// An fsync of the WAL with at least this commit index.
+    CommitIndex(u64),
 }
 
 impl DurableChange {
     /// Call this before `request` is proposed. Returns `None` if its response need not wait.
     pub fn of(request: &InternalRaftRequest, status: &RaftStatus) -> Option<Self> {
-        is_committed_at_once_by_etcd(request)
-            .then(|| Self { was_only_member: status.only_member.load(Acquire) })
-    }
+        let disarms =
+            || request.alarm.as_ref().is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32);
 
-    /// Returns the commit index to wait for. Call this when the request is applied, even if it was rejected: a client that
-    /// repeats a deletion takes "not found" as a success.
-    pub fn awaited_index(self, status: &RaftStatus) -> Option<u64> {
-        // The only member of a cluster keeps its whole WAL.
-        let is_alone = self.was_only_member && status.only_member.load(Acquire);
-        (!is_alone).then(|| status.applied.load(Acquire))
-    }
-}
-
-fn is_committed_at_once_by_etcd(request: &InternalRaftRequest) -> bool {
-    match Kind::of(request) {
-        Kind::Alarm => {
-            request.alarm.as_ref().is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32)
+        match Kind::of(request) {
+            Kind::LeaseRevoke => Some(Self::Revocation { was_only_member: status.only_member.load(Acquire) }),
+            Kind::Alarm if !disarms() => None,
+            kind if is_urgent_for_database(kind) => Some(Self::InDatabase),
+            _ => None,
         }
-        kind => is_urgent_for_database(kind),
+    }
+
+    /// Call this when the request is applied, even if it was rejected: a client that repeats a deletion takes "not found"
+    /// as a success.
+    pub fn wait(self, status: &RaftStatus) -> Wait {
+        match self {
+            Self::InDatabase => Wait::DatabaseCommit,
+            // The WAL of a cluster's only member is the quorum, so each of its entries is committed.
+            Self::Revocation { was_only_member: true } if status.only_member.load(Acquire) => Wait::Nothing,
+            Self::Revocation { .. } => Wait::CommitIndex(status.applied.load(Acquire)),
+        }
     }
 }
 
@@ -67,7 +85,7 @@ pub fn is_urgent_for_database(kind: Kind) -> bool {
     )
 }
 
-/// The responses that wait, each with its commit index.
+/// The responses that wait for [`Wait::CommitIndex`], each with its index.
 #[derive(Debug)]
 pub struct HeldResponses<T>(Vec<(u64, T)>);
 
@@ -111,22 +129,31 @@ mod tests {
             InternalRaftRequest { alarm: Some(alarm.into()), ..none() }
         };
 
-        for (request, waits) in [
-            (InternalRaftRequest { auth_user_delete: Some(Default::default()), ..none() }, true),
-            (InternalRaftRequest { lease_revoke: Some(Default::default()), ..none() }, true),
-            (InternalRaftRequest { compaction: Some(Default::default()), ..none() }, true),
-            (alarm(AlarmAction::Deactivate), true),
-            (alarm(AlarmAction::Get), false),
-            (InternalRaftRequest { put: Some(Default::default()), ..none() }, false),
-            (InternalRaftRequest { lease_grant: Some(Default::default()), ..none() }, false),
-            (InternalRaftRequest { authenticate: Some(Default::default()), ..none() }, false),
+        let database = Some(Wait::DatabaseCommit);
+        for (request, wait) in [
+            (InternalRaftRequest { auth_user_delete: Some(Default::default()), ..none() }, database),
+            (
+                InternalRaftRequest { lease_revoke: Some(Default::default()), ..none() },
+                Some(Wait::CommitIndex(0)),
+            ),
+            (InternalRaftRequest { compaction: Some(Default::default()), ..none() }, database),
+            (alarm(AlarmAction::Deactivate), database),
+            (alarm(AlarmAction::Get), None),
+            (InternalRaftRequest { put: Some(Default::default()), ..none() }, None),
+            (InternalRaftRequest { lease_grant: Some(Default::default()), ..none() }, None),
+            (InternalRaftRequest { authenticate: Some(Default::default()), ..none() }, None),
         ] {
-            assert_eq!(DurableChange::of(&request, &RaftStatus::default()).is_some(), waits, "{request:?}");
+            let status = RaftStatus::default();
+            assert_eq!(
+                DurableChange::of(&request, &status).map(|change| change.wait(&status)),
+                wait,
+                "{request:?}"
+            );
         }
     }
 
     #[test]
-    fn a_response_waits_unless_the_member_was_alone_throughout() {
+    fn a_revocation_waits_unless_the_member_was_alone_throughout() {
         let request = InternalRaftRequest { lease_revoke: Some(Default::default()), ..Default::default() };
         let status = |is_alone: bool| RaftStatus {
             only_member: is_alone.into(),
@@ -134,11 +161,12 @@ mod tests {
             ..Default::default()
         };
 
-        for (before, after, index) in
-            [(true, true, None), (true, false, Some(7)), (false, true, Some(7)), (false, false, Some(7))]
+        let index = Wait::CommitIndex(7);
+        for (before, after, wait) in
+            [(true, true, Wait::Nothing), (true, false, index), (false, true, index), (false, false, index)]
         {
             let change = DurableChange::of(&request, &status(before)).unwrap();
-            assert_eq!(change.awaited_index(&status(after)), index);
+            assert_eq!(change.wait(&status(after)), wait);
         }
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct Profile {
     /// Whether members forward renewals. Otherwise clients try one member after another, and so reach deposed leaders more
     /// often.
     pub(crate) forwarding: bool,
-    /// Whether revocations and compactions are answered only after an fsync of their commit index.
+    /// Whether revocations and compactions are answered only when the member's files hold them.
     pub(crate) durable_changes: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,

@@ -11,6 +11,7 @@ use crossbeam_channel::RecvTimeoutError;
 use member::applying::DueSnapshot;
 use mvcc::{CompactionJob, Store};
 use parking_lot::{Condvar, Mutex};
+use tokio::sync::oneshot;
 
 use super::log_thread::LogWork;
 use super::mailbox::Receiver;
@@ -77,6 +78,8 @@ struct Wanted {
     commit_now: bool,
     commit_soon: bool,
     stop: bool,
+    /// The responses that wait for the next commit to begin and end.
+    responses: Vec<oneshot::Sender<()>>,
 }
 
 impl BackendSignal {
@@ -184,6 +187,14 @@ impl BackendSignal {
         self.state.changed.notify_all();
     }
 
+    /// Asks for a commit of everything that has been applied. The result completes when the database file holds it.
+    pub(crate) fn commit_and_notify(&self) -> oneshot::Receiver<()> {
+        let (release, released) = oneshot::channel();
+        self.state.wanted.lock().responses.push(release);
+        self.commit_now();
+        released
+    }
+
     /// Asks for a commit as soon as the batch interval has passed, even under light load. Unlike
     /// [`BackendSignal::commit_now`], frequent calls cannot keep the disk busy.
     pub(crate) fn commit_soon(&self) {
@@ -226,6 +237,7 @@ impl BackendSignal {
             let under_light_load =
                 if is_shrinking { earliest } else { earliest.max(last_commit + light_load_interval) };
             let stop = self.wait_for_commit(earliest, under_light_load);
+            let responses = std::mem::take(&mut self.state.wanted.lock().responses);
 
             let start = Instant::now();
             *metrics.commit_pending_since.lock() = Some(start);
@@ -240,6 +252,11 @@ impl BackendSignal {
                 }
                 Err(error) => return fatal.fail(&error),
             }
+            for response in responses {
+                // The client may have stopped waiting.
+                let _ = response.send(());
+            }
+
             if self.backend.is_shrinking_paused()
                 && pause_logged_at.is_none_or(|logged| start - logged >= PAUSE_LOG_INTERVAL)
             {

@@ -23,7 +23,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
-use ::member::durable_commit::DurableChange;
+use ::member::durable_commit::{DurableChange, Wait};
 use api::grpc::{Bounds, Budget, Stages, note_stages, wants_stages};
 use api::member::Backups;
 use api::services::{Isolation, Passwords};
@@ -44,6 +44,7 @@ use crate::bootstrap::Parts;
 use crate::config::gates::Gate;
 use crate::driver::inbox::Inbox;
 use crate::driver::progress::Progress;
+use crate::driver::store_threads::BackendSignal;
 use crate::driver::{Common, Input};
 use crate::metrics::Metrics;
 use crate::observe::slow;
@@ -92,6 +93,8 @@ pub(crate) struct Inner {
     pub attributes: Attributes,
     pub store: Arc<Store>,
     pub backend: Backend,
+    /// Requests commits of `backend`.
+    commits: BackendSignal,
     /// The path of the database file.
     pub db_path: PathBuf,
     /// The `member` subdirectory of the data directory.
@@ -148,6 +151,7 @@ pub(crate) struct Inner {
 /// What a [`Node`] is made of, beside the parts of the data directory.
 pub(crate) struct Extras {
     pub hub: Hub,
+    pub commits: BackendSignal,
     pub compacted: watch::Receiver<i64>,
     pub backups: Option<Backups>,
     /// Whether the user has set the emulated release.
@@ -276,7 +280,7 @@ impl Node {
         peers: &Peers,
         extras: Extras,
     ) -> Self {
-        let Extras { hub, compacted, backups, is_compat_chosen } = extras;
+        let Extras { hub, commits, compacted, backups, is_compat_chosen } = extras;
         let setup = &options.bootstrap;
         let api = api::member::Config {
             cluster_id: parts.cluster_id,
@@ -314,6 +318,7 @@ impl Node {
             attributes: Attributes { name: setup.name.clone(), client_urls },
             store: parts.store.clone(),
             backend: parts.backend.clone(),
+            commits,
             member_dir: setup.member_dir(),
             started: jiff::Timestamp::now(),
             config: Default::default(),
@@ -369,17 +374,23 @@ impl Node {
         }
     }
 
-    /// Returns the result of an applied `change` when `--force-new-cluster` on this member would keep it.
+    /// Returns the result of an applied `change` when this member's files hold it.
     async fn once_durable(
         &self,
         change: DurableChange,
         result: Result<Reply, Error>,
     ) -> Result<Reply, Error> {
         let is_applied = matches!(result, Ok(_) | Err(Error::Apply(_)));
-        let Some(index) = change.awaited_index(self.progress()).filter(|_| is_applied) else { return result };
+        if !is_applied {
+            return result;
+        }
 
-        let synced = self.inner.common.sync_commit(index).map_err(|_| Error::Stopped)?;
-        match tokio::time::timeout(self.inner.api.request_timeout, synced).await {
+        let stored = match change.wait(self.progress()) {
+            Wait::Nothing => return result,
+            Wait::DatabaseCommit => self.inner.commits.commit_and_notify(),
+            Wait::CommitIndex(index) => self.inner.common.sync_commit(index).map_err(|_| Error::Stopped)?,
+        };
+        match tokio::time::timeout(self.inner.api.request_timeout, stored).await {
             Ok(Ok(())) => result,
             Ok(Err(_)) => Err(Error::Stopped),
             Err(_) => Err(Error::Timeout),

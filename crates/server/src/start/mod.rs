@@ -337,8 +337,13 @@ fn assemble(
         options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let archived_index = shipper.as_ref().map(Shipper::archived_index);
-    let extras =
-        Extras { hub: hub.clone(), compacted: compaction.finished.subscribe(), backups, is_compat_chosen };
+    let extras = Extras {
+        hub: hub.clone(),
+        commits: backend.clone(),
+        compacted: compaction.finished.subscribe(),
+        backups,
+        is_compat_chosen,
+    };
     let node = Node::new(&common, options, &parts, &peers, extras);
 
     // The log thread.

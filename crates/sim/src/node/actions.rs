@@ -32,6 +32,8 @@ pub(crate) enum Action {
     /// The Raft loop receives these inputs.
     Inputs(Vec<Input>),
     Commit,
+    /// The database is committed for a response, which is then sent.
+    CommitFor(Box<log::HeldResponse>),
     /// The member takes a snapshot.
     Snapshot(DueSnapshot),
     /// A snapshot whose transfer was stalled leaves for a follower.
@@ -159,7 +161,9 @@ impl Node {
         }
 
         match action {
-            Action::Snapshot(_) | Action::Defragment if running.commit_would_wait() => {
+            Action::Snapshot(_) | Action::Defragment | Action::CommitFor(_)
+                if running.commit_would_wait() =>
+            {
                 running.awaiting_wal.push(action);
                 Ok(())
             }
@@ -200,6 +204,13 @@ impl Node {
                         cluster.members().filter(|member| !member.attributes.client_urls.is_empty());
                     self.stored_publications.extend(published.map(|member| member.id));
                 }
+                Ok(())
+            }
+            Action::CommitFor(response) => {
+                let log::HeldResponse { index, client, op, answer } = *response;
+                running.backend.commit()?;
+                self.acknowledged.record_durable_change(index);
+                super::serve::reply(ctx, client, op, answer);
                 Ok(())
             }
             Action::Snapshot(due) => {

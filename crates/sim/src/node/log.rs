@@ -29,9 +29,9 @@ pub(super) enum Work {
 /// An entry and the term of the preceding entry.
 pub(super) type Logged = (Entry, u64);
 
-/// A response that waits until the commit index `index` is durable.
+/// A response that waits until the member's files hold the entry at `index` as committed.
 #[derive(Debug)]
-pub(super) struct HeldResponse {
+pub(crate) struct HeldResponse {
     pub(super) index: u64,
     pub(super) client: usize,
     pub(super) op: u64,

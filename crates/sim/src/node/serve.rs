@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use apply::{ApplyError, Reply};
-use member::durable_commit::DurableChange;
+use member::durable_commit::{DurableChange, Wait};
 use member::health::State;
 use member::machine::Event as Input;
-use member::{Proposal, ReadState};
+use member::{Proposal, ReadState, RuleBug};
 use membership::ConfChange;
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -16,7 +16,7 @@ use types::{LeaseId, MemberId, RequestId};
 use super::apply::encode;
 use super::log::HeldResponse;
 use super::requests::{REQUEST_TIMEOUT, Waiting};
-use super::{Node, Running, StopReason};
+use super::{Action, Node, Running, StopReason};
 use crate::bugs::Bug;
 use crate::context::{Context, Event};
 use crate::profile::SECOND;
@@ -231,11 +231,24 @@ impl Node {
                     Ok(reply) => Answer::Done(reply),
                     Err(error) => Answer::Refused(error.to_string()),
                 };
-                match change.and_then(|change| change.awaited_index(&running.standing)) {
-                    Some(index) => {
+                match change.map_or(Wait::Nothing, |change| change.wait(&running.standing)) {
+                    Wait::DatabaseCommit if ctx.has(Bug::Rule(RuleBug::AnswerBeforeDurableCommit)) => {
+                        // With this bug, the WAL's writer releases the response at once.
+                        let index = running.applied();
+                        self.hold_response(running, ctx, HeldResponse { index, client, op, answer });
+                    }
+                    Wait::DatabaseCommit => {
+                        let index = running.applied();
+                        self.after(
+                            ctx,
+                            0,
+                            Action::CommitFor(Box::new(HeldResponse { index, client, op, answer })),
+                        );
+                    }
+                    Wait::CommitIndex(index) => {
                         self.hold_response(running, ctx, HeldResponse { index, client, op, answer })
                     }
-                    None => reply(ctx, client, op, answer),
+                    Wait::Nothing => reply(ctx, client, op, answer),
                 }
             }
             Waiting::Leases(proposal) => self.lease_proposal_ended(running, ctx, proposal),

@@ -48,7 +48,7 @@ impl Node {
 
         let needed: &[Stage] = match action {
             Action::LogDone | Action::Written => &[Stage::Wal],
-            Action::Commit | Action::Compact | Action::Defragment => &[Stage::Backend],
+            Action::Commit | Action::CommitFor(_) | Action::Compact | Action::Defragment => &[Stage::Backend],
             Action::Snapshot(_) => &[Stage::Backend, Stage::SnapshotBuild],
             Action::SendSnapshot { .. } => &[Stage::SnapshotSend],
             Action::Apply => match running.work.front() {

@@ -1,7 +1,11 @@
-//! The changes that etcd commits at once are answered only when `--force-new-cluster` would keep them.
+//! The changes that etcd commits at once are answered only when the member's own files hold them.
+
+use std::sync::Arc;
 
 use anyhow::ensure;
-use interop::cluster::{ask, eventually};
+use backend::Backend;
+use env::real::RealDisk;
+use interop::cluster::{ask, eventually, status};
 use interop::member::Member;
 use interop::programs::subject;
 use interop::scripts::get;
@@ -11,6 +15,12 @@ use super::slow_disk::{STALLED, resume, stall, start, write};
 
 fn grant(member: &Member, id: i64, ttl: i64) -> anyhow::Result<()> {
     ask(member, "/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { id, ttl })
+}
+
+fn add_user(member: &Member) -> anyhow::Result<()> {
+    let options = Some(proto::authpb::UserAddOptions { no_password: true });
+    let user = pb::AuthUserAddRequest { name: "former".into(), options, ..Default::default() };
+    ask(member, "/etcdserverpb.Auth/UserAdd", &user)
 }
 
 fn delete_user(member: &Member) -> anyhow::Result<()> {
@@ -35,16 +45,41 @@ fn has_all_changes(member: &Member) -> anyhow::Result<bool> {
     Ok(users.users.is_empty() && leases.leases.is_empty() && is_compacted)
 }
 
+fn raise_and_disarm_alarm(member: &Member) -> anyhow::Result<()> {
+    use pb::alarm_request::AlarmAction;
+
+    [AlarmAction::Activate, AlarmAction::Deactivate].into_iter().try_for_each(|action| {
+        let request =
+            pb::AlarmRequest { action: action.into(), member_id: 1, alarm: pb::AlarmType::Nospace.into() };
+        ask(member, "/etcdserverpb.Maintenance/Alarm", &request)
+    })
+}
+
+/// Regression test: a member was killed after it had answered the deletion of a user. A restore from its
+/// `member/snap/db` brought the user back.
+#[test]
+fn a_copy_of_the_database_holds_each_answered_change() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &["--backend-batch-interval=1h"])?;
+    let copy = member.dir().join("copy.db");
+
+    for (number, change) in [add_user, delete_user, raise_and_disarm_alarm, compact].into_iter().enumerate() {
+        write(&member, "key", "value")?;
+        let before = status(&member)?.raft_applied_index;
+        change(&member)?;
+
+        std::fs::copy(member.data_dir().join("member/snap/db"), &copy)?;
+        let options = backend::Options { read_only: true, ..Default::default() };
+        let stored = Backend::open(Arc::new(RealDisk), &copy, options)?.stored_consistent_position().index;
+        ensure!(stored > before, "change {number} follows entry {before}, but the file ends at {stored}");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_deleted_user_stays_deleted_in_a_forced_cluster_and_only_its_response_waits() -> anyhow::Result<()> {
     let mut cluster = start(&[&subject(); 3], &["--election-timeout=3000"])?;
     let member = &cluster.members[STALLED];
-    let user = pb::AuthUserAddRequest {
-        name: "former".into(),
-        options: Some(proto::authpb::UserAddOptions { no_password: true }),
-        ..Default::default()
-    };
-    ask::<()>(member, "/etcdserverpb.Auth/UserAdd", &user)?;
+    add_user(member)?;
     grant(member, 7, 600)?;
     stall(&cluster, 1)?;
 
