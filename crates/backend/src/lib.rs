@@ -275,6 +275,20 @@ impl Backend {
         self.shared.view.load_full()
     }
 
+    /// Returns `false` if the open file was deleted, moved or replaced by another process.
+    ///
+    /// # Errors
+    /// If the path cannot be examined.
+    pub fn is_at_its_path(&self) -> io::Result<bool> {
+        let db = self.shared.state.lock().db.clone();
+        if db.is_at(&self.shared.path)? {
+            return Ok(true);
+        }
+
+        // The backend may be replacing the file itself, which it does under this lock.
+        self.shared.db.lock().db.is_at(&self.shared.path)
+    }
+
     /// Returns whether a defragmentation is in progress. Commits block until it finishes.
     pub fn is_defragmenting(&self) -> bool {
         self.shared.is_defragmenting.load(Ordering::Relaxed)

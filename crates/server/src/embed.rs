@@ -6,7 +6,6 @@
 //!
 //! **Source**: etcd `server/embed/etcd.go`, `server/etcdmain/etcd.go`.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use env::Disk;
 use env::real::{RealClock, RealDisk};
 use env::slow::{SYNC_DELAY_FILE, SlowDisk};
 
-use crate::background::{certificate_expiry, deleted_files, isolation};
+use crate::background::{certificate_expiry, isolation};
 use crate::config::startup::{self, DirKind};
 use crate::config::url::Url;
 use crate::config::{Config, Failure};
@@ -278,10 +277,8 @@ fn begin_to_serve(
         let tls = security.for_health_checks();
         running.workers.spawn_on(0, move || isolation::watch(node, tls));
     }
-    let paths = vec![Path::new(&config.data_dir).join("member/snap/db"), config.wal_path()];
-    let (node, measured) = (running.node.clone(), paths.clone());
-    running.workers.spawn_on(0, move || crate::node::report::watch_disk(node, measured));
-    running.workers.spawn_on(0, move || deleted_files::watch(paths));
+    let node = running.node.clone();
+    running.workers.spawn_on(0, move || crate::node::disk_watch::watch(node));
     let watched = config.clone();
     running.workers.spawn_on(0, move || certificate_expiry::watch(watched));
     let (node, settings) = (running.node.clone(), config.clone());

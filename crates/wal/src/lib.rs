@@ -31,6 +31,7 @@ mod segment;
 pub mod snap;
 mod spare;
 mod survey;
+mod tail;
 mod wal;
 
 #[doc(hidden)]
@@ -49,4 +50,5 @@ pub use segment::open_segment;
 pub use segment::{SegmentName, exists, segments};
 pub use spare::{Prepared, Preparer};
 pub use survey::{Survey, survey};
+pub use tail::{TailHandle, TailSegment};
 pub use wal::{Appended, Batch, LockedWal, Options, SEGMENT_BYTES, Wal};

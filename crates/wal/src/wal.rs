@@ -31,6 +31,7 @@ use crate::replay::{Replay, Replayed};
 use crate::scrub::{Scrubber, WrittenEnd};
 use crate::segment::{SegmentName, exists, path_of, select};
 use crate::spare::{self, Preparer, Space};
+use crate::tail::{TailHandle, TailSegment};
 
 /// The size at which the WAL starts a new segment. It is 64,000,000 bytes, as in etcd.
 pub const SEGMENT_BYTES: u64 = 64_000_000;
@@ -95,6 +96,7 @@ pub struct Wal {
     offset: u64,
     /// A copy of [`Wal::position`] for other threads.
     written: WrittenEnd,
+    tail_handle: TailHandle,
     space: Arc<Space>,
     /// The end of the space reserved for appends, which the background [`Preparer`] does not touch. `offset <=
     /// reserved`.
@@ -197,6 +199,7 @@ impl Wal {
             encoder,
             blocks,
             written: WrittenEnd::new((segment.name, offset)),
+            tail_handle: TailHandle::new(TailSegment::new(&segment.path, &segment.file)),
             segments: VecDeque::from([segment]),
             pending_release: None,
             offset,
@@ -300,6 +303,7 @@ impl Wal {
             encoder: Encoder::new(crc),
             blocks,
             written: WrittenEnd::new((tail.name, offset)),
+            tail_handle: TailHandle::new(TailSegment::new(&tail.path, &tail.file)),
             segments,
             pending_release: None,
             offset,
@@ -444,6 +448,11 @@ impl Wal {
         Scrubber::new(self.disk.clone(), self.dir.clone(), self.written.clone())
     }
 
+    /// Returns a handle through which another thread can examine the last segment.
+    pub fn tail_handle(&self) -> TailHandle {
+        self.tail_handle.clone()
+    }
+
     /// Fsyncs and closes the WAL, and removes the file that was being prepared as the next segment.
     pub fn close(mut self) -> Result<(), Error> {
         self.sync()?;
@@ -565,6 +574,7 @@ impl Wal {
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
 
         self.segments.push_back(Segment { name, path: path.clone(), file: spare.file.clone() });
+        self.tail_handle.set(TailSegment::new(&path, &spare.file));
         self.offset = head_len;
         self.written.set(self.position());
         self.reserved = self.space.set_tail(path.clone(), head_len, Some(spare));

@@ -56,11 +56,14 @@ pub static CAUSES: &[Cause] = &[
         code: "cannot-restart",
         title: "a running member may stop and not start again",
         depth: Depth::Port,
-        about: "Its files have been deleted or moved, or its disk is nearly full. It still serves, but can exit at any \
-                write, so the cluster must not rely on it. Or it is the only voter that it knows, and a running member \
+        about: "Its files have been deleted, moved or replaced, or its disk is nearly full. It still serves, but can exit \
+                at any write, so the cluster must not rely on it. If its files were replaced, as by a restore, its next start \
+                uses the new files, which lack the member's latest writes. Or it is the only voter that it knows, and a running member \
                 of its cluster lists others, so its next start would be refused with `unknown-members`.",
-        remedy: "Stop no member yet, and run `etcdctl snapshot save`. Then free disk space, or move the files back. If they \
-                 are gone, replace the member once `etcdctl member safe-to-stop NAME --then=replace` succeeds. \
+        remedy: "Stop no member yet, and run `etcdctl snapshot save`. Then free disk space, or move the files back, after \
+                 moving away any that took their place. If they are gone, replace the member once \
+                 `etcdctl member safe-to-stop NAME --then=replace` succeeds, or restore the snapshot if it is the only member. \
+                 If you meant to restore older data, stop all members, and restore again into new directories. \
                  For `unknown-members`, its server log names those members, and says how to keep the data of either side.",
         brings: &[],
     },

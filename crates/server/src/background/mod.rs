@@ -12,7 +12,6 @@ mod compaction_hashes;
 pub mod compactor;
 mod consistency;
 pub(crate) mod corruption;
-pub(crate) mod deleted_files;
 mod divergence;
 mod health;
 pub(crate) mod isolation;

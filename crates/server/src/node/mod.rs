@@ -3,6 +3,7 @@
 pub(crate) mod damage;
 mod damaged_keys;
 mod defragment;
+pub(crate) mod disk_watch;
 pub(crate) mod etcd_pace;
 pub(crate) mod hashing;
 mod lease_host;
@@ -49,12 +50,12 @@ use crate::driver::{Common, Input};
 use crate::metrics::Metrics;
 use crate::observe::slow;
 use crate::options::Options;
+use disk_watch::DiskState;
 use etcd_pace::revocations::RevocationPace;
 use etcd_pace::writes::WritePace;
 use lanes::{Answer, Lanes, Timeouts, Unanswered};
 use peers::Peers;
 use reads::{Unconfirmed, Until};
-use report::DiskState;
 use version_hold::VersionHold;
 
 pub use crate::driver::{lanes, reads};
@@ -95,6 +96,7 @@ pub(crate) struct Inner {
     pub backend: Backend,
     /// Requests commits of `backend`.
     commits: BackendSignal,
+    wal_tail: wal::TailHandle,
     /// The path of the database file.
     pub db_path: PathBuf,
     /// The `member` subdirectory of the data directory.
@@ -106,7 +108,7 @@ pub(crate) struct Inner {
     pub(crate) tls_check: std::sync::OnceLock<Arc<crate::tls_check::TlsCheck>>,
     /// Whether the next start would be refused with `unknown-members`. Written by `joining::next_start`.
     pub has_unknown_members: AtomicBool,
-    /// Written by [`report::watch_disk`].
+    /// Written by [`disk_watch::watch`].
     disk_state: Mutex<DiskState>,
     /// Whether a sound database is being prepared, or waits to be installed. Written by the repair task.
     pub is_repairing: AtomicBool,
@@ -319,6 +321,7 @@ impl Node {
             store: parts.store.clone(),
             backend: parts.backend.clone(),
             commits,
+            wal_tail: parts.wal.tail_handle(),
             member_dir: setup.member_dir(),
             started: jiff::Timestamp::now(),
             config: Default::default(),

@@ -1,12 +1,9 @@
 //! The member's account of its own state, for `State.Report` and the metrics. It needs no quorum.
 
-use std::io::ErrorKind;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api::member::Member as _;
-use env::disk_space::DiskSpace;
 use proto::etcdserverpb::AlarmType;
 use proto::retcdpb::MemberReport;
 use proto::retcdpb::member_report::{Health, Links, Product, Rollback, Tls};
@@ -16,14 +13,12 @@ use types::CompatVersion;
 
 use super::Node;
 use crate::config::{forces_next_start, rollback};
-use crate::polling;
 
 /// How long a report waits for the WAL. It is above the age from which the tools call a write stalled.
 const WAL_TIMEOUT: Duration = Duration::from_millis(600);
 const WAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The configuration file may be on a mount that hangs.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
-const DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// A starting member allocates a WAL segment of this size.
 const START_BYTES: u64 = 64_000_000;
 
@@ -103,7 +98,7 @@ async fn await_wal(node: &Node) -> Duration {
 
 pub(crate) fn health(node: &Node) -> Health {
     let (known, metrics) = (&node.progress().health, node.metrics());
-    let disk = *node.parts().disk_state.lock();
+    let disk = node.parts().disk_state.lock().clone();
     let damaged_pages = node.backend().damage().len() as u64;
     let damaged_wal_segments = metrics.wal_damaged_segments.get().unsigned_abs();
 
@@ -111,8 +106,8 @@ pub(crate) fn health(node: &Node) -> Health {
         "its database is damaged"
     } else if damaged_wal_segments > 0 {
         "its WAL is damaged"
-    } else if disk.are_files_missing {
-        "its files have been deleted or moved"
+    } else if !disk.lost_files.is_empty() {
+        "its files have been deleted, moved or replaced"
     } else if disk.free_bytes.is_some_and(|free| free < START_BYTES) {
         "its disk is nearly full"
     } else if node.parts().has_unknown_members.load(Relaxed) {
@@ -178,30 +173,4 @@ async fn describe_rollback(node: &Node, health: &mut Health) -> Option<Rollback>
         changes: changes.into_iter().map(|change| change.text).collect(),
         warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
     })
-}
-
-/// The last result of [`watch_disk`].
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct DiskState {
-    /// The free space for the database or the WAL, whichever is less.
-    free_bytes: Option<u64>,
-    are_files_missing: bool,
-}
-
-/// Examines the database and the WAL directory for the life of the member. A report does not, because a stalled disk
-/// could block it.
-pub(crate) async fn watch_disk(node: Node, paths: Vec<PathBuf>) {
-    loop {
-        let paths = paths.clone();
-        let measure = move || paths.iter().map(|path| DiskSpace::of(path)).collect::<Vec<_>>();
-        let results = spawn_blocking(measure).await.unwrap_or_default();
-
-        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
-        *node.parts().disk_state.lock() = DiskState {
-            free_bytes: results.iter().flatten().filter_map(DiskSpace::known_free_bytes).min(),
-            are_files_missing: errors.any(|error| error.kind() == ErrorKind::NotFound),
-        };
-
-        polling::pause(DISK_INTERVAL).await;
-    }
 }

@@ -4,6 +4,7 @@ mod faults;
 mod learners;
 mod member;
 mod next_start;
+mod replaced_files;
 mod seeded;
 
 use std::time::Duration;
