@@ -1,4 +1,4 @@
-//! Compiles only if the public futures are `Send`, which `tools/check-api` cannot see.
+//! Compiles only if the public futures are `Send`.
 
 use proto::etcdserverpb as pb;
 

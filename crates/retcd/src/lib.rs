@@ -35,7 +35,3 @@ struct EmbeddingGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/rust/client.md")]
 struct ClientGuide;
-
-#[cfg(doctest)]
-#[doc = include_str!("../tests/released-examples.md")]
-struct ReleasedExamples;

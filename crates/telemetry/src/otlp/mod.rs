@@ -6,8 +6,6 @@
 //!
 //! The contents of the spans are defined by the code that uses this module.
 //!
-//! The OpenTelemetry SDK could do this work too. It is not used because the types of this module are a released API.
-//!
 //! **Source**: etcd `server/embed/config_tracing.go`; W3C Trace Context.
 
 mod environment;
