@@ -17,11 +17,7 @@ const SOURCES: &[Source] = &[
     Source {
         name: "mailbox",
         path: "../server/src/driver/mailbox.rs",
-        imports: &[
-            ("use std::sync::", "use crate::shims::"),
-            ("use std::time::", "use crate::shims::"),
-            ("#[doc(hidden)]\npub use crate::released_names::Nothing;", ""),
-        ],
+        imports: &[("use std::sync::", "use crate::shims::"), ("use std::time::", "use crate::shims::")],
         planted_bug: Some(("!state.receiver_sleeps || state.receiver_gone", "state.receiver_gone")),
     },
     Source {

@@ -21,7 +21,6 @@ mod member_texts;
 pub mod objects;
 pub mod plan;
 mod program;
-mod released_names;
 pub mod run;
 
 /// Installs the process-wide rustls provider, which the Kubernetes client needs. Connections to members configure their

@@ -33,7 +33,6 @@ pub mod password;
 mod ranges;
 mod record;
 pub mod recovery;
-mod released_names;
 mod rules;
 mod store;
 pub mod tokens;

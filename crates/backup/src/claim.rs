@@ -38,9 +38,6 @@ pub const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(6);
 /// within a minute.
 pub const LONGEST_INTERVAL: Duration = Duration::from_secs(30);
 
-#[doc(hidden)]
-pub use crate::released_names::PATIENCE;
-
 /// The interval at which a standby member reads the claim record while the holder reports errors in it.
 const FAILING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this many renewals, the uploading member continues in a new claim record (the next epoch). Each renewal

@@ -45,7 +45,6 @@ mod prefetch;
 pub mod records;
 #[doc(hidden)]
 pub mod redact;
-mod released_names;
 mod replay;
 pub mod restore;
 pub mod retention;
@@ -61,8 +60,6 @@ pub mod verify;
 pub use catalog::Catalog;
 pub use moment::Moment;
 pub use plan::{Plan, PlanError, Target};
-#[doc(hidden)]
-pub use released_names::upkeep;
 pub use replay::{Progress, Replay, ReplayError};
 pub use schedule::{Schedule, ScheduleError};
 

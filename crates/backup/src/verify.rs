@@ -22,9 +22,6 @@ use crate::restore::{Damage, Event, RestoreError, Restored, replay_logs};
 use crate::store::Store;
 use crate::{Catalog, Plan, Target};
 
-#[doc(hidden)]
-pub use crate::released_names::Proof;
-
 /// The result of verifying one run, which is a range of a timeline without gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verification {

@@ -41,7 +41,6 @@ mod reach;
 mod read;
 mod rebalance;
 mod recovery;
-mod released_names;
 mod scrub;
 mod seal;
 mod snapshot;

@@ -18,7 +18,6 @@ pub mod complete;
 pub mod help;
 pub mod mistyped;
 pub mod name_service;
-pub mod number;
 pub mod parse;
 #[doc(hidden)]
 pub mod password;

@@ -46,7 +46,7 @@ use gates::FeatureGates;
 use url::Url;
 
 pub use flags::what_was_meant;
-// Earlier releases had the modules `scalars` and `duration` in this crate. These re-exports keep their paths working.
+// Programs need these types for the fields of `Config`, and reach them as `retcd::config::duration`.
 pub use gotext::{self as scalars, duration};
 pub use load::{Failure, Loaded, Notice, Outcome, load, quota_in_file, read_file};
 #[doc(hidden)]

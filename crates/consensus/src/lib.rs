@@ -32,7 +32,6 @@ mod raft_node;
 mod read_tags;
 mod ready;
 mod receipts;
-mod released_names;
 mod store;
 mod unsynced;
 mod wal_health;

@@ -30,7 +30,6 @@ mod metrics;
 pub mod migration;
 mod observed;
 pub mod rank;
-mod released_names;
 mod report;
 #[doc(hidden)]
 pub mod state;
@@ -42,6 +41,4 @@ pub use finding::{Finding, Level};
 pub use keys::{Key, KeySize, KeyWrites, PrefixSize, Sizes, Writes};
 pub use metrics::{Metrics, Samples};
 pub use observed::*;
-#[doc(hidden)]
-pub use released_names::{Keeper, Place, place};
 pub use report::{Choice, Report, UnknownCause};

@@ -15,7 +15,6 @@ pub mod platform;
 #[doc(hidden)]
 pub mod read_errors;
 pub mod real;
-mod released_names;
 pub mod scheduler;
 pub mod sim;
 pub mod slow;
@@ -26,8 +25,6 @@ mod uncached;
 
 pub use clock::{Clock, Random, SeededRandom};
 pub use disk::{DIRECT_BLOCK_LEN, DirEntry, Disk, File, LockKind, Mapping, OpenMode};
-#[doc(hidden)]
-pub use released_names::{cache, turns};
 #[doc(hidden)]
 pub use unavailable::is_unavailable;
 pub use uncached::{UncachedFile, is_media_error};

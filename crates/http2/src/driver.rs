@@ -219,7 +219,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Driver<IO> {
                     self.peer_active |= std::mem::take(&mut self.blocked);
                     left = left.saturating_sub(written);
                     if written >= LARGE_WRITE_BYTES {
-                        self.cpu_yield.take();
+                        self.cpu_yield.yield_if_due();
                     }
                 }
                 Poll::Ready(_) => {

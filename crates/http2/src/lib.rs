@@ -48,7 +48,6 @@ mod driver;
 mod handles;
 mod head;
 pub mod hpack;
-mod released_names;
 pub mod server;
 
 pub use self::core::{Broken, Reason};

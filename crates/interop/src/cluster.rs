@@ -19,8 +19,6 @@ use crate::ctl::Ctl;
 use crate::member::Member;
 use crate::programs::{Program, etcd_version, upstream_binary};
 use crate::proxy::Net;
-#[doc(hidden)]
-pub use crate::released_names::cluster::*;
 
 /// The maximum time to wait for a condition.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

@@ -44,7 +44,6 @@ pub mod normalise;
 pub mod programs;
 pub mod reconfigure;
 pub mod recorded;
-mod released_names;
 pub mod script;
 pub mod scripts;
 pub mod terminal;

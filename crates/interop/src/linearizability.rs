@@ -23,9 +23,6 @@ use bytes::Bytes;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
-#[doc(hidden)]
-pub use crate::released_names::linearizability::*;
-
 /// The time after which a failed write must no longer take effect. It is the server's request timeout, plus the time
 /// that a message can be in flight to the leader before its connection is considered broken.
 pub const LATE: Duration = Duration::from_secs(12);

@@ -18,8 +18,6 @@ use tempfile::TempDir;
 
 use crate::programs::{Program, clean_command};
 use crate::proxy::{Net, NetHandle};
-#[doc(hidden)]
-pub use crate::released_names::member::*;
 
 /// The maximum time for a member to start serving.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);

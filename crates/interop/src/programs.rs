@@ -12,8 +12,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-pub use crate::released_names::programs::*;
-
 /// A server binary and the arguments that it always gets.
 #[derive(Clone, Debug)]
 pub struct Program {

@@ -35,8 +35,6 @@ use consensus::Injected;
 use mvcc::RevisionEvents;
 use types::{Entry, EntryKind, LogPosition, RequestId, Snapshot};
 
-#[doc(hidden)]
-pub use crate::released_names::Surroundings;
 use crate::{Bug, Leadership, RaftStatus};
 use schedule::SnapshotSchedule;
 

@@ -46,7 +46,7 @@ impl Bug {
     ];
 }
 
-/// Further bugs. They have a type of their own, because [`Bug`] is released and cannot grow.
+/// Bugs in the rules for leases, quarantine, requests and the commit index.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuleBug {

@@ -56,7 +56,6 @@ mod membership_check;
 mod proposals;
 mod raft_status;
 mod released;
-mod released_names;
 #[doc(hidden)]
 pub mod repair;
 #[doc(hidden)]
@@ -76,8 +75,6 @@ pub use log_window::LogWindow;
 pub use proposals::{Forwarded, Proposal};
 pub use raft_status::RaftStatus;
 pub use released::{Effect, Input, Member};
-#[doc(hidden)]
-pub use released_names::Standing;
 pub use successors::DEFAULT_LEADER_PRIORITY;
 
 /// A write to the WAL.

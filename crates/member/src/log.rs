@@ -25,8 +25,6 @@ use consensus::Injected;
 use types::{Entry, HardState, Snapshot};
 use wal::{Wal, WalSnapshot};
 
-#[doc(hidden)]
-pub use crate::released_names::Log;
 use crate::{Bug, Persist, RuleBug};
 
 /// A round (a group of WAL writes that share one fsync) accepts no further writes once it has this many entries. This

@@ -25,7 +25,6 @@ mod key_sizes;
 mod kvs;
 mod range;
 pub mod record;
-mod released_names;
 mod restore;
 mod store;
 mod txn;

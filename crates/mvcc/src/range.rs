@@ -369,7 +369,7 @@ impl Store {
             push_all(query, &selection.records, source, &mut builder)?;
             selection.records.clear();
             let Some(from) = next else { break };
-            yield_timer.take();
+            yield_timer.yield_if_due();
             let state = self.state.read();
             if state.epoch != epoch || state.compacted > at {
                 return Ok(None);
@@ -399,7 +399,7 @@ impl Store {
             }
             next = select(&state, query, at, Some(&from), CHUNK_KEYS, selection);
             drop(state);
-            yield_timer.take();
+            yield_timer.yield_if_due();
         }
         ControlFlow::Continue(())
     }

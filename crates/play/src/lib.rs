@@ -30,7 +30,6 @@ mod playground;
 mod ports;
 mod process;
 pub mod raft_messages;
-mod released_names;
 mod resources;
 mod table;
 mod terminal;
@@ -46,8 +45,6 @@ use cli::help::{GlobalFlags, help};
 use cli::mistyped::full_name;
 use cli::{Invocation, Outcome, parse};
 
-#[doc(hidden)]
-pub use released_names::hearing;
 pub use table::ROOT;
 
 /// The name prefix of a playground's temporary directory.

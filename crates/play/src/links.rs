@@ -37,8 +37,6 @@ use tokio::time::Instant;
 
 use crate::caller::{holds, inode_of};
 use crate::raft_messages::{MessageKind, StreamDecoder};
-#[doc(hidden)]
-pub use crate::released_names::Said;
 
 /// The maximum number of bytes forwarded at once.
 const CHUNK_BYTES: usize = 16 << 10;

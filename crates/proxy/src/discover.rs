@@ -15,9 +15,6 @@ use gotext::quote;
 use telemetry::log;
 use tokio::net::TcpStream;
 
-#[doc(hidden)]
-pub use crate::released_names::Question;
-
 /// The timeout for the test connection to each endpoint.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 

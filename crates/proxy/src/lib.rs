@@ -14,4 +14,3 @@
 pub mod discover;
 pub mod gateway;
 pub mod grpc;
-mod released_names;

@@ -124,18 +124,6 @@ pub(crate) fn prepare(config: &Config) -> Result<Config, RunError> {
     Ok(config)
 }
 
-/// Starts a member with the configuration as given, without validation or defaults. Also exported as `run::start`.
-///
-/// # Errors
-/// The member failed to start, or had to stop before it served clients.
-pub fn start_as_set(
-    config: &Config,
-    ended: impl FnOnce(String) + Send + 'static,
-) -> Result<Serving, RunError> {
-    launch(config, &Cancellation::default(), Standby::default(), || {}, ended)
-        .map_err(FailedStart::into_error)
-}
-
 fn launch(
     config: &Config,
     cancellation: &Cancellation,

@@ -33,7 +33,6 @@ mod panics;
 mod polling;
 #[doc(hidden)]
 pub mod preflight;
-mod released_names;
 pub mod repair;
 pub mod security;
 pub mod start;
@@ -48,48 +47,5 @@ pub use config;
 pub use driver::{Fatal, lanes, mailbox, reads};
 pub use joining::{discovery, restored};
 pub use panics::abort_on_panic;
-#[doc(hidden)]
-pub use released_names::duties;
 pub use telemetry::{log, otlp, profile};
 pub use types::error_chain;
-
-/// The earlier path of [`embed`]. Its `start` uses the configuration as given, without validation or defaults.
-pub mod run {
-    pub use crate::embed::{REMOVED, RunError, Serving, TOKEN_USED, start_as_set as start};
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::config::Config;
-    use crate::run::{RunError, Serving, start};
-
-    /// Existing programs use these paths.
-    #[test]
-    fn names_stay() {
-        #[expect(unused_imports, reason = "the test only checks that these paths exist")]
-        use crate::{
-            Fatal, bootstrap, compactor,
-            config::duration::{GoDuration, ParseDurationError},
-            config::scalars::{NumberFault, parse_bool, parse_int, parse_uint, quote, quote_list},
-            config::secrets::{shown, shown_words},
-            config::{Tracing, load, url::Url},
-            discovery,
-            driver::apply_thread::Around,
-            duties::{Duty, run, space::Recovery},
-            lanes,
-            lanes::Patience,
-            listen::{Options, tcp},
-            log::{Capture, Field, Format, Level, ParseLevelError, Rotation, Settings, Value, configure},
-            mailbox,
-            mailbox::Nothing,
-            metrics::{CONTENT_TYPE, Exposition, Labelled, grpc::MethodCounts, kinds, process},
-            otlp, profile,
-            restored::{Door, Question, Word, weigh},
-            run::{REMOVED, TOKEN_USED},
-            security, systemd,
-        };
-        type Start = fn(&Config, fn(String)) -> Result<Serving, RunError>;
-        let _: Start = start;
-        crate::log::debug!("told", "as" => "before");
-    }
-}

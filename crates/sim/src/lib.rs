@@ -47,7 +47,6 @@ mod oracle;
 mod prefix_quotas;
 mod profile;
 mod random;
-mod released_names;
 mod releases;
 mod run;
 mod shrink;

@@ -49,7 +49,6 @@ mod notices;
 mod pair;
 mod platform;
 mod policy;
-mod released_names;
 mod reload;
 mod revocation;
 mod settings;
@@ -67,8 +66,6 @@ pub use connect::Connector;
 pub use files::{FileError, common_name, unreadable};
 pub use generate::{GenerateError, Generated, self_signed};
 pub use info::CertificateInfo;
-#[doc(hidden)]
-pub use released_names::{Facts, Shown, authority};
 pub use settings::{Report, Settings, SetupError, Versions, Warning};
 pub use suites::{CipherSuites, SuiteError};
 pub use text::explain;

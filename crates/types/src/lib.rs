@@ -17,7 +17,6 @@ mod proxy;
 pub mod quorum;
 pub mod raft;
 mod range;
-mod released_names;
 mod revision;
 pub mod varint;
 mod version;

@@ -2,8 +2,6 @@
 //!
 //! They must not change: the chart, dashboards and users' scripts rely on them.
 
-#[doc(hidden)]
-pub use crate::released_names::authority_secret;
 
 /// Label: the cluster that an object belongs to.
 pub const CLUSTER: &str = "retcd.io/cluster";

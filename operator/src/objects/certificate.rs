@@ -11,8 +11,6 @@ use tls::issuing::{self, Subject};
 
 use crate::api::names;
 
-#[doc(hidden)]
-pub use crate::released_names::certificate::authority;
 
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Eq)]

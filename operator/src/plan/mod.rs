@@ -64,8 +64,6 @@ pub(crate) use timers::FAULT_LIMIT;
 pub use timers::Timers;
 pub use world::*;
 
-#[doc(hidden)]
-pub use crate::released_names::{Order, Trouble, TroubleKind, Turns};
 
 /// The decision of one planning rule.
 enum Decision {

@@ -46,9 +46,6 @@ pub use open::{Missing, OpenError};
 pub use requests::Requests;
 pub use upload::Upload;
 
-#[doc(hidden)]
-pub use crate::released_names::PlaceError;
-
 /// A client for the archive at one URL. Clones share connections.
 #[derive(Clone, Debug)]
 pub struct Store {

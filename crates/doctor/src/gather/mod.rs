@@ -28,8 +28,6 @@ use crate::observed::{
 };
 use crate::report::Choice;
 
-#[doc(hidden)]
-pub use crate::released_names::PATIENCE;
 pub use endpoint::metrics;
 #[doc(hidden)]
 pub use state::probe;

@@ -17,9 +17,6 @@ mod selected;
 
 pub use selected::*;
 
-#[doc(hidden)]
-pub use crate::released_names::platform::become_idle;
-
 /// The size of the array that [`interrupted_registers`] returns. x86-64 needs 16 registers plus the return address, and
 /// AArch64 needs 31 registers plus the stack pointer.
 pub const REGISTERS: usize = 33;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cli::Flags;
-use doctor::{Choice, Content, Files, Level, Observed, Report, Seen, place, text};
+use doctor::{Choice, Content, Files, Level, Observed, Report, Seen, directory_info, text};
 use env::Disk;
 
 use super::check::{self, Severity};
@@ -66,7 +66,12 @@ fn inspect(disk: Arc<dyn Disk>, dir: &str, wal_dir: &str, timeout: Duration) -> 
         Ok(report) => Seen::Known(content(&report, &files)),
         Err(failure) => Seen::Unseen(failure.text.unwrap_or_default()),
     };
-    Files { path: dir.to_owned(), wal_dir: wal_dir.to_owned(), content, place: place(&files.snap_dir()) }
+    Files {
+        path: dir.to_owned(),
+        wal_dir: wal_dir.to_owned(),
+        content,
+        place: directory_info(&files.snap_dir()),
+    }
 }
 
 fn content(report: &check::Report, files: &MemberFiles) -> Content {

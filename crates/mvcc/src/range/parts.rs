@@ -204,7 +204,7 @@ impl Store {
                 LockMode::Throughout { keys } => selection.visited >= keys,
                 LockMode::InChunks => {
                     drop(state);
-                    yield_timer.take();
+                    yield_timer.yield_if_due();
                     state = self.state.read();
                     state.epoch != epoch || state.compacted > at
                 }
@@ -290,7 +290,7 @@ impl UnreadRange {
                 self.take_listed(Portion { records: GROUP_RECORDS, bytes, lone_bytes: usize::MAX })?;
             fetch(&source, &group, &mut builder)?;
             if builder.len() < self.len {
-                self.yield_timer.take();
+                self.yield_timer.yield_if_due();
             }
         }
         Ok(self.finish_part(builder))

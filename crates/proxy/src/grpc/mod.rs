@@ -45,9 +45,6 @@ pub use cluster::Identity;
 pub use http::MetricsText;
 pub use start::{RunningProxy, Settings, StartError};
 
-#[doc(hidden)]
-pub use crate::released_names::Prepared;
-
 use cache::Cache;
 use upstream::Upstream;
 

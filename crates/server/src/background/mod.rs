@@ -45,8 +45,6 @@ use compactor::{Compactor, Retention};
 use versions::{VERSION_INTERVAL, follow_cluster_version, log_cluster_version, settle_cluster_version};
 
 pub use crate::driver::task_event::TaskEvent;
-#[doc(hidden)]
-pub use crate::released_names::Duty;
 
 /// For `--initial-election-tick-advance`, a starting member checks at this interval whether it is connected to its
 /// peers. It gives up after `TICK_ADVANCE_CHECKS` checks.

@@ -35,9 +35,6 @@ use crate::observe::changes;
 use crate::observe::slow::AppliedEntry;
 use crate::options::Options;
 
-#[doc(hidden)]
-pub use crate::released_names::Around;
-
 /// Work for the apply thread.
 pub enum ApplyWork {
     /// Committed entries, in order.

@@ -50,8 +50,6 @@ use super::{Common, Input};
 use crate::lane_index;
 
 pub use crate::lane_index::{LANE_COUNT, current};
-#[doc(hidden)]
-pub use crate::released_names::Patience;
 
 /// The maximum total payload size of one worker thread's unanswered proposals. This bounds the memory that proposals
 /// use in all queues.

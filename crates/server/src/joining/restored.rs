@@ -18,9 +18,6 @@ use crate::bootstrap;
 use crate::driver::Fatal;
 pub use crate::startup_gate::StartupGate;
 
-#[doc(hidden)]
-pub use crate::released_names::{Door, Question, Word, weigh};
-
 /// What the peers report about this member. The variants are ordered from least to most conclusive.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerVerdict {

@@ -34,7 +34,6 @@ const MODULES: &[&str] = &[
     "listeners",
     "embed",
     "preflight",
-    "released_names",
 ];
 
 /// The names that the crate's root re-exports from a module, with that module.
@@ -43,21 +42,16 @@ const ALIASES: &[(&str, &str)] = &[
     ("abort_on_panic", "panics"),
     ("compactor", "background"),
     ("discovery", "joining"),
-    ("duties", "background"),
     ("lanes", "driver"),
     ("mailbox", "driver"),
     ("reads", "driver"),
     ("restored", "joining"),
-    ("run", "embed"),
     ("space", "background"),
     ("versions", "background"),
 ];
 
 /// The names that the crate's root re-exports from other crates.
 const OTHER_CRATES: &[&str] = &["config", "error_chain", "listen", "log", "otlp", "profile"];
-
-/// A line with this prefix only gives an item of its own module a former name.
-const FORMER_NAME: &str = "pub use crate::released_names::";
 
 fn rank(name: &str) -> usize {
     let module = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, module)| module);
@@ -110,10 +104,7 @@ fn check(path: &Path, own_rank: usize) {
     }
 
     let text = std::fs::read_to_string(path).unwrap();
-    let code: Vec<_> = text
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("//") && !line.starts_with(FORMER_NAME))
-        .collect();
+    let code: Vec<_> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
 
     for name in modules_used(&code.join("\n")) {
         if !OTHER_CRATES.contains(&name.as_str()) {
