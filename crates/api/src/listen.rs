@@ -43,7 +43,6 @@ pub fn tcp(text: &str, options: Options) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// Fails if the path cannot be bound, or if it has a listener and [`Options::reuse_port`] is not set.
-#[doc(hidden)]
 pub fn unix(path: &Path, options: Options) -> io::Result<UnixListener> {
     if options.reuse_port || !has_listener(path)? {
         match std::fs::remove_file(path) {
@@ -67,7 +66,6 @@ fn has_listener(path: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 /// [`tcp`] would fail even if the port were free.
-#[doc(hidden)]
 pub fn probe(text: &str) -> io::Result<(SocketAddr, bool)> {
     let mut address = address_of(text)?;
     if address.ip().is_unspecified() {

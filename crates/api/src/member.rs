@@ -45,7 +45,6 @@ pub trait Member: Send + Sync + 'static {
 
     /// Returns what the response to an applied put, deletion, transaction or lease revocation must wait for. The wait
     /// ends well before `deadline`.
-    #[doc(hidden)]
     fn response_delay(
         &self,
         reply: &Reply,
@@ -171,32 +170,27 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// Returns the state that says whether the member sends its clients to the other members.
-    #[doc(hidden)]
     fn isolation(&self) -> Option<&Arc<Isolation>> {
         None
     }
 
     /// Returns a value that delays the member's stop briefly, until it is dropped. It changes shortly before the stop
     /// closes the connections.
-    #[doc(hidden)]
     fn delay_stop(&self) -> Option<watch::Receiver<()>> {
         None
     }
 
     /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.
-    #[doc(hidden)]
     fn pending_write_age(&self) -> Duration {
         Duration::ZERO
     }
 
     /// Returns whether the member refuses requests because its WAL is stalled.
-    #[doc(hidden)]
     fn is_blocked_by_wal(&self) -> bool {
         false
     }
 
     /// Returns the member's account of its own state.
-    #[doc(hidden)]
     fn report(&self, with_rollback: bool) -> impl Future<Output = Option<MemberReport>> {
         let _ = with_rollback;
         std::future::ready(None)
@@ -213,7 +207,6 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// Returns the bounds on what clients can accumulate.
-    #[doc(hidden)]
     fn bounds(&self) -> Option<&Arc<Bounds>> {
         None
     }

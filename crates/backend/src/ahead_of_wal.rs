@@ -26,7 +26,6 @@ impl Backend {
     ///
     /// # Errors
     /// Fails on a disk error.
-    #[doc(hidden)]
     pub fn expect_received(&self, snapshot: u64, index: u64) -> Result<(), Error> {
         assert!(index >= snapshot, "the database ends at entry {index}, before its snapshot");
         if index == snapshot {
@@ -42,7 +41,6 @@ impl Backend {
     }
 
     /// Returns whether a leader has sent this database ahead of a WAL whose newest Raft snapshot is at `snapshot`.
-    #[doc(hidden)]
     pub fn was_received_ahead_of(&self, snapshot: u64) -> bool {
         is_recorded(&*self.shared.disk, &self.shared.path, snapshot, self.consistent_position().index)
     }

@@ -41,7 +41,6 @@ impl Backend {
     ///
     /// # Errors
     /// Also if a long read would keep the old file, and the disk has too little space for writing beside it.
-    #[doc(hidden)]
     pub fn defragment_within(&self, free_bytes: &dyn Fn() -> u64) -> Result<Defragmented, Error> {
         let mut file = self.shared.db.lock();
         self.commit_locked(&mut file)?;

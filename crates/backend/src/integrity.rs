@@ -44,7 +44,6 @@ impl Protection {
 }
 
 /// The records in one damaged leaf.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct DamagedRecords {
     /// A range that contains these records and no others.
@@ -60,7 +59,6 @@ impl DamagedRecords {
 
 impl View {
     /// Returns the records at which a scan from `from` fails, if [`Backend::discard`] can delete them.
-    #[doc(hidden)]
     pub fn next_damaged_records(&self, from: RecordKey) -> Option<DamagedRecords> {
         let bucket = self.base.bucket(BucketId::Key.name()).ok()??;
         let leaf = bucket.next_damaged_leaf(&from.encode())?;
@@ -71,7 +69,6 @@ impl View {
 
 impl Backend {
     /// Makes the next commit delete `records`, and remove their page from [`Backend::damage`].
-    #[doc(hidden)]
     pub fn discard(&self, records: DamagedRecords) {
         let state = self.shared.state.lock();
         self.shared.pending.store(state.active.discard(records.leaf), Ordering::Relaxed);
@@ -91,7 +88,6 @@ impl Backend {
     }
 
     /// Reverses [`Backend::withhold_snapshots`].
-    #[doc(hidden)]
     pub fn allow_snapshots(&self) {
         self.shared.withholds_snapshots.store(false, Ordering::Relaxed);
     }
@@ -146,7 +142,6 @@ impl Backend {
 
     /// Reads the pages in [`Backend::damage`] again, and forgets those that verify or are no longer in use. Returns the
     /// forgotten errors. Commits continue meanwhile, because a disk can take seconds to fail a read.
-    #[doc(hidden)]
     pub fn recheck_damage(&self) -> Result<Vec<PageError>, Error> {
         let (db, uncached) = {
             let file = self.shared.db.lock();

@@ -17,13 +17,11 @@
 //!
 //! **Source**: etcd `server/storage/backend`, `server/storage/schema`, `server/etcdserver/cindex`.
 
-#[doc(hidden)]
 pub mod ahead_of_wal;
 mod bucket;
 mod defrag;
 mod error;
 mod integrity;
-#[doc(hidden)]
 pub mod offline;
 mod raft_handle;
 mod replaced;
@@ -47,10 +45,8 @@ use types::LogPosition;
 pub use bucket::BucketId;
 pub use defrag::Defragmented;
 pub use error::Error;
-#[doc(hidden)]
 pub use integrity::DamagedRecords;
 pub use integrity::{Protection, StoredState, stored_states};
-#[doc(hidden)]
 pub use raft_handle::RaftHandle;
 pub use segment::{Change, WriteSet};
 pub use view::{RecordReader, RecordValue, Records, View};
@@ -286,7 +282,6 @@ impl Backend {
     }
 
     /// Returns how long the database's disk took to fsync a single page in the last commit.
-    #[doc(hidden)]
     pub fn fsync_time(&self) -> Duration {
         *self.shared.fsync_time.lock()
     }

@@ -14,7 +14,6 @@ use env::{Disk, small_file};
 
 use crate::{BucketId, Error, View, schema};
 
-#[doc(hidden)]
 pub const FILE_NAME: &str = "offline-auth";
 const FIRST_LINE: &str = "retcd-offline-auth 1\n";
 const MAX_BYTES: usize = 64;

@@ -8,7 +8,6 @@ use crate::Backend;
 use crate::wal_gate::WalGate;
 
 /// Reaches neither the database file nor a lock that is held across I/O, so no method can wait for the disk.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct RaftHandle {
     size_bytes: AtomicU64,
@@ -39,7 +38,6 @@ impl RaftHandle {
 }
 
 impl Backend {
-    #[doc(hidden)]
     pub fn raft_handle(&self) -> Arc<RaftHandle> {
         self.shared.raft.clone()
     }

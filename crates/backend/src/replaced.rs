@@ -27,13 +27,11 @@ impl ReplacedFiles {
 
 impl Backend {
     /// Keeps replaced files open from now on. The caller must call [`Backend::free_replaced_files`] periodically.
-    #[doc(hidden)]
     pub fn keep_replaced_files(&self) {
         self.shared.replaced.0.lock().get_or_insert_default();
     }
 
     /// Frees the replaced files that have no reader. This can take seconds, during which it holds no lock.
-    #[doc(hidden)]
     pub fn free_replaced_files(&self) {
         for db in self.shared.replaced.take_unread() {
             // This works in steps. One large `munmap` would keep all other threads from mapping memory.

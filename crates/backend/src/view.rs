@@ -114,7 +114,6 @@ impl View {
     }
 
     /// See [`ReadTx::has_missed_cache`].
-    #[doc(hidden)]
     pub fn has_missed_cache(&self) -> bool {
         self.base.has_missed_cache()
     }
@@ -130,7 +129,6 @@ impl View {
     }
 
     /// Like [`View::records`]. If `from` is the first key of a leaf, the leaf before it is not read.
-    #[doc(hidden)]
     pub fn records_from(&self, from: RecordKey, to: Revision) -> Result<Records<'_>, Error> {
         let mut cursor = self.base.bucket(BucketId::Key.name())?.map(|bucket| bucket.cursor());
         let first = match &mut cursor {

@@ -67,7 +67,6 @@ impl Agent {
 
     /// Returns a function that gives the index of the last archived entry, or 0 while that is unknown. It never waits for
     /// the archive. The member should keep the later entries in its WAL.
-    #[doc(hidden)]
     pub fn archived_index(&self) -> Box<dyn Fn() -> u64 + Send> {
         let reporter = self.worker.reporter.clone();
         Box::new(move || reporter.status().stored_index)

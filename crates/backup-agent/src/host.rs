@@ -47,7 +47,6 @@ pub trait Host: Send + Sync {
 
     /// Returns the last index that the WAL held at startup, or 0 on a new member. An earlier process may have applied
     /// the entries up to it, so the time at which this process applies them is only an upper bound.
-    #[doc(hidden)]
     fn recovered_index(&self) -> u64 {
         0
     }

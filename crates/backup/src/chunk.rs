@@ -80,7 +80,6 @@ pub struct Rules {
 
 /// How the entries of a chunk and their times were obtained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Provenance {
     /// A member noted the times while it applied the entries, shortly after they were committed.
     Recorded,
@@ -145,7 +144,6 @@ pub struct Header {
     pub first_time: Moment,
     /// When the last entry was applied.
     pub last_time: Moment,
-    #[doc(hidden)]
     pub provenance: Provenance,
     packing: u8,
     content_len: u64,
@@ -249,7 +247,6 @@ impl Builder {
         Self { header, content: Vec::new(), term: before.term }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn with_provenance(mut self, provenance: Provenance) -> Self {
         self.header.provenance = provenance;
@@ -374,7 +371,6 @@ impl Header {
     }
 
     /// Returns the name of an unmerged object that holds only this chunk.
-    #[doc(hidden)]
     pub fn object_name(&self) -> LogName {
         LogName {
             level: 0,

@@ -132,7 +132,6 @@ impl Claim {
 
     /// Sets whether this member encrypts its uploads. If so, its first claim record already says so, because members
     /// that encrypt replace a holder that does not.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_encryption(mut self, encrypts: bool) -> Self {
         self.encrypts = encrypts;
@@ -140,7 +139,6 @@ impl Claim {
     }
 
     /// Sets this member's public keys. An encrypted object does not show its keys, so the claim record does.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_keys(mut self, recipients: &[Recipient]) -> Self {
         let suffix = |key: String| key[key.len() - KEY_SUFFIX_LEN..].to_owned();
@@ -152,19 +150,16 @@ impl Claim {
 
     /// Returns whether this member and the previous holders have no key in common. The newest entries then need a new
     /// full backup, after which the caller must call [`reset_common_keys`](Self::reset_common_keys).
-    #[doc(hidden)]
     pub fn lacks_common_key(&self) -> bool {
         self.own.common_keys.as_ref().is_some_and(Vec::is_empty)
     }
 
     /// Returns the monotonic time after which the previous holder begins no upload.
-    #[doc(hidden)]
     pub fn overlap_end(&self) -> Duration {
         self.overlap_end
     }
 
     /// Records that a restore of the newest entries reads only objects that this member has encrypted.
-    #[doc(hidden)]
     pub fn reset_common_keys(&mut self) {
         self.own.common_keys.clone_from(&self.keys);
     }
@@ -355,7 +350,6 @@ impl Claim {
     }
 
     /// Returns when the record that the last poll has read was written, by the clock of the claim's holder.
-    #[doc(hidden)]
     pub fn holder_renewed(&self) -> Option<Moment> {
         match &self.state {
             State::Watching { seen, .. } => seen.as_ref().map(|record| record.renewed),
@@ -364,7 +358,6 @@ impl Claim {
     }
 
     /// Returns whether the claim has a newer epoch than this member knows. It costs one read.
-    #[doc(hidden)]
     pub async fn is_taken_over(&self, store: &Store) -> Result<bool, StoreError> {
         Ok(read(store, self.line, self.epoch + 1).await?.is_some())
     }
@@ -536,7 +529,6 @@ pub(crate) async fn last_renewal(
 }
 
 /// Returns whether the newest claim record of the timeline says that its holder encrypts.
-#[doc(hidden)]
 pub async fn is_encrypted(store: &Store, line: u64) -> Result<bool, StoreError> {
     let record = last_renewal(store, &store.outline().await?, line).await?;
     Ok(record.and_then(|record| record.report).is_some_and(|report| report.encrypted))

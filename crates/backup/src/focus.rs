@@ -62,7 +62,6 @@ pub(crate) struct Scope {
     pub ends: BTreeMap<u64, Moment>,
 }
 
-#[doc(hidden)]
 impl Catalog {
     pub fn is_abridged(&self) -> bool {
         self.scope.is_abridged
@@ -91,7 +90,6 @@ impl Catalog {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Lists what a restore of `target` needs, on `line` or on the newest timeline that reaches back to it. Check the
     /// resulting plan with [`Catalog::lists_logs_after`].

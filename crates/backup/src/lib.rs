@@ -38,19 +38,16 @@ pub mod members;
 pub mod merge;
 pub mod mirror;
 mod moment;
-#[doc(hidden)]
 pub mod observer;
 mod plan;
 mod prefetch;
 pub mod records;
-#[doc(hidden)]
 pub mod redact;
 mod replay;
 pub mod restore;
 pub mod retention;
 mod revision_check;
 mod schedule;
-#[doc(hidden)]
 pub mod snapshot_file;
 pub mod store;
 pub mod survey;

@@ -48,7 +48,6 @@ pub async fn maintain(store: &Store, policy: &Policy, now: Moment, prune: bool) 
 
 /// Like [`maintain`], but the catalog also shows any gap before the newest full backup. `checked` is the newest full
 /// backup for which the caller already knows that.
-#[doc(hidden)]
 pub async fn maintain_and_check(
     store: &Store,
     policy: &Policy,

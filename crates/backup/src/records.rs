@@ -227,13 +227,11 @@ pub fn write<T: Serialize>(record: &T) -> Bytes {
 }
 
 /// Serializes the manifest of an archive that `etcdutl backup import` has written.
-#[doc(hidden)]
 pub fn write_imported(manifest: &Manifest) -> Bytes {
     write_as(IMPORT_FORMAT, manifest)
 }
 
 /// Returns whether an archive was imported, and no member has continued it. Such an archive has no times.
-#[doc(hidden)]
 pub async fn is_imported(store: &Store, catalog: &Catalog) -> Result<bool, StoreError> {
     if catalog.all_lines().len() > 1 || !catalog.shippers.is_empty() {
         return Ok(false);

@@ -163,7 +163,6 @@ pub async fn restore(
 }
 
 /// Like [`restore`], with an observer.
-#[doc(hidden)]
 pub async fn restore_observed(
     store: &Store,
     catalog: &mut Catalog,

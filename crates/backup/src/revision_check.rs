@@ -34,7 +34,6 @@ impl Mismatch {
 
 impl ReplayError {
     /// Returns whether the replay did not reach the revision of the live member.
-    #[doc(hidden)]
     pub fn is_revision_mismatch(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.get_ref().is_some_and(|source| source.is::<Mismatch>()))
     }

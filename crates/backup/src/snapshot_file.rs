@@ -98,7 +98,6 @@ impl SnapshotFile {
 
     /// Compares a copy of the database with this file's checksum, while the copy is being written. `lengths` yields the
     /// lengths that the copy has reached. A failure to read the copy counts as [`CopyError::Write`].
-    #[doc(hidden)]
     pub fn verify_copy(
         &self,
         copy: &dyn File,

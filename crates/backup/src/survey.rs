@@ -130,7 +130,6 @@ impl Store {
     }
 
     /// Returns a catalog of only the timelines, the full backups and the newest claim epochs. It lists no log objects.
-    #[doc(hidden)]
     pub async fn outline(&self) -> Result<Catalog, StoreError> {
         let mut objects = self.list_all("lines/").await?;
         objects.extend(self.list_all("full/").await?);

@@ -49,7 +49,6 @@ impl SyncDelay {
     }
 
     /// Makes later syncs take `delay` longer if the file's path ends with `suffix`, and ends the delay of all others.
-    #[doc(hidden)]
     pub fn slow_down_only(&self, suffix: &'static str, delay: Duration) {
         let mut setting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         setting.suffix = suffix;

@@ -93,7 +93,6 @@ impl WriteTx<'_> {
     }
 
     /// Like [`WriteTx::commit`], but writes a new meta page even if there are no changes.
-    #[doc(hidden)]
     pub fn commit_even_if_empty(mut self) -> Result<CommitStats, Error> {
         let db = self.db;
         let old_mark = self.trees.meta.high_water;

@@ -118,7 +118,6 @@ fn locate(damage: &PageError, len: usize) -> Option<(usize, u8)> {
 }
 
 /// Returns the bit in `len` bytes of data whose flip changes their CRC-32C by `difference`.
-#[doc(hidden)]
 pub fn flipped_bit(difference: u32, len: usize) -> Option<usize> {
     // Each earlier bit passes through one more step of the CRC's shift register.
     let mut change = 1_u32;

@@ -392,7 +392,6 @@ impl Db {
 
     /// Returns how long the last fsync of a meta page took, or zero without [`Options::clock`]. It waits for an open
     /// write transaction.
-    #[doc(hidden)]
     pub fn last_meta_sync(&self) -> Duration {
         self.shared.writer.lock().last_meta_sync
     }

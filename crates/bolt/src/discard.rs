@@ -9,7 +9,6 @@ use crate::read::Bucket;
 use crate::write::{BucketIndex, BucketMut, Trees};
 
 /// A leaf that fails its checksum.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DamagedLeaf {
@@ -21,7 +20,6 @@ pub struct DamagedLeaf {
 impl Bucket<'_> {
     /// Returns the first damaged page that a scan from `from` meets. Returns `None` if there is none, or if that page
     /// cannot be discarded: it is a branch, has no checksum, or is the last leaf.
-    #[doc(hidden)]
     pub fn next_damaged_leaf(&self, from: &[u8]) -> Option<DamagedLeaf> {
         let mut from = from.to_vec();
         loop {
@@ -58,7 +56,6 @@ impl Bucket<'_> {
 
 impl BucketMut<'_> {
     /// Deletes all keys in the range of `leaf`.
-    #[doc(hidden)]
     pub fn discard(&mut self, leaf: &DamagedLeaf) -> Result<(), Error> {
         if self.trees.replace_with_empty_leaf(self.index, leaf)? {
             return Ok(());

@@ -53,11 +53,9 @@ pub use check::Fault;
 pub use commit::CommitStats;
 pub use compact::{COMPACT_FILL_PERCENT, compact_into};
 pub use copy::CopyReader;
-#[doc(hidden)]
 pub use correct::flipped_bit;
 pub use cursor::{Cursor, Item, Value};
 pub use db::{Checksums, Db, Options, Stats};
-#[doc(hidden)]
 pub use discard::DamagedLeaf;
 pub use error::{Error, OpenError};
 pub use read::{Bucket, Iter, ReadTx};

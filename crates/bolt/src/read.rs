@@ -66,7 +66,6 @@ impl ReadTx {
     }
 
     /// Returns whether any reader has needed the disk since [`crate::Db::release_resident`].
-    #[doc(hidden)]
     pub fn has_missed_cache(&self) -> bool {
         self.snapshot.verified.has_missed_cache()
     }

@@ -114,7 +114,6 @@ impl Db {
     ///
     /// # Errors
     /// If a read fails for a reason that does not indicate damage.
-    #[doc(hidden)]
     pub fn recheck_damage(&self, file: &UncachedFile) -> Result<Vec<PageError>, Error> {
         // Reading a page cannot disprove the other faults, which concern the structure of a tree.
         let mut suspects = self.damage();

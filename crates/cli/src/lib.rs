@@ -19,7 +19,6 @@ pub mod help;
 pub mod mistyped;
 pub mod name_service;
 pub mod parse;
-#[doc(hidden)]
 pub mod password;
 pub mod print;
 pub mod progress;
@@ -30,7 +29,6 @@ pub mod size {
 }
 pub mod spec;
 pub mod stderr;
-#[doc(hidden)]
 pub mod stdin;
 pub mod terminal;
 pub mod text;

@@ -55,7 +55,6 @@ pub fn leave_to_others(signal: c_int) {
 
 /// Runs `clean_up` before a termination signal ends the process. Call this before any other thread is started, so that
 /// all threads inherit the signal mask.
-#[doc(hidden)]
 pub fn before_termination(clean_up: impl FnOnce() + Send + 'static) {
     // SAFETY: all-zero values of these structures are valid, and they outlive the calls.
     let signals = unsafe {

@@ -41,7 +41,6 @@ pub fn ask(prompt: &str) -> std::io::Result<String> {
 }
 
 /// Returns whether a line confirms a question that ends in `[y/N]`.
-#[doc(hidden)]
 pub fn is_yes(line: &str) -> bool {
     ["y", "yes"].iter().any(|word| line.trim().eq_ignore_ascii_case(word))
 }

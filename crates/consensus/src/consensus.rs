@@ -218,13 +218,11 @@ impl Consensus {
     }
 
     /// Returns whether this member has stopped sending or answering heartbeats, because its WAL is stalled.
-    #[doc(hidden)]
     pub fn is_silent(&self) -> bool {
         self.wal.health().is_silent()
     }
 
     /// Returns whether linearizable requests on this member wait for its stalled WAL, or are refused because of it.
-    #[doc(hidden)]
     pub fn is_unavailable(&self) -> bool {
         match self.wal.health() {
             WalHealth::Sound => false,
@@ -238,13 +236,11 @@ impl Consensus {
     }
 
     /// Returns how many ticks an fsync of the local WAL takes.
-    #[doc(hidden)]
     pub fn fsync_ticks(&self) -> usize {
         self.wal.fsync_ticks()
     }
 
     /// Returns the age in ticks of the oldest WAL write that is not durable yet.
-    #[doc(hidden)]
     pub fn pending_write_ticks(&self) -> Option<usize> {
         self.unsynced.oldest_ticks()
     }
@@ -260,14 +256,12 @@ impl Consensus {
 
     /// Makes this member, when it is the leader, count receipts as acknowledgements. This is a deliberate bug, like
     /// [`Consensus::plant_early_acknowledgements`].
-    #[doc(hidden)]
     pub fn plant_acknowledging_receipts(&mut self) {
         self.injected = Injected::new(Bug::ReceiptsAcknowledge);
     }
 
     /// Makes this member, when it is the leader, take a voter's ReadIndex request as a confirmation in a cluster of any
     /// size. This is a deliberate bug, like [`Consensus::plant_early_acknowledgements`].
-    #[doc(hidden)]
     pub fn plant_read_shortcut_without_quorum(&mut self) {
         self.injected = Injected::new(Bug::ReadShortcutWithoutQuorum);
     }
@@ -590,7 +584,6 @@ impl Consensus {
     }
 
     /// Returns whether a configuration change was returned for applying, and is not yet reported as applied.
-    #[doc(hidden)]
     pub fn has_unapplied_conf_change(&self) -> bool {
         !self.unapplied_changes.is_empty()
     }

@@ -41,9 +41,7 @@ pub use check::StepError;
 pub use config::{Config, Error, LogState, ProposeError};
 pub use consensus::Consensus;
 pub use convert::snapshot_to_wire;
-#[doc(hidden)]
 pub use evicted::{EvictedBatch, LoadedBatch};
-#[doc(hidden)]
 pub use injected::Injected;
 pub use log_lines::LogLine;
 pub use ready::{Follower, PeerProgress, ProgressState, ReadState, Ready, Role, SoftState, Status};

@@ -37,7 +37,6 @@ use tokio::sync::mpsc;
 use web::{Caller, Event, File, Page, Refusal};
 
 use crate::archive_search::ArchiveSearch;
-#[doc(hidden)]
 pub use crate::archive_search::ArchiveSettings;
 use crate::sessions::Sessions;
 use crate::tabs::Tabs;
@@ -82,14 +81,12 @@ impl Console {
     }
 
     /// Lets users with the root role search a backup archive.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_archive(self, settings: ArchiveSettings) -> Self {
         Self { archive: Some(ArchiveSearch::new(settings)), ..self }
     }
 
     /// Returns a task that finds the other members, in case the given endpoints fail before a page is opened.
-    #[doc(hidden)]
     pub fn discover(&self) -> impl Future<Output = ()> + Send + use<> {
         let (settings, endpoints) = (self.settings.clone(), self.sessions.endpoints.clone());
         async move {

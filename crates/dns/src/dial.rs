@@ -48,7 +48,6 @@ where
 ///
 /// # Errors
 /// If all attempts fail, returns their errors in the order in which they occurred.
-#[doc(hidden)]
 pub async fn first_success<T, E>(attempts: Vec<impl Future<Output = Result<T, E>>>) -> Result<T, Vec<E>> {
     let mut in_flight = FuturesUnordered::new();
     let mut errors = Vec::new();

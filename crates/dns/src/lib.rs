@@ -26,7 +26,6 @@ pub mod dial;
 pub mod message;
 mod resolve;
 mod settings;
-#[doc(hidden)]
 pub mod tunnel;
 
 pub use message::Srv;

@@ -26,12 +26,10 @@ pub mod gather;
 pub mod judge;
 mod keys;
 mod metrics;
-#[doc(hidden)]
 pub mod migration;
 mod observed;
 pub mod rank;
 mod report;
-#[doc(hidden)]
 pub mod state;
 pub mod text;
 

@@ -173,7 +173,6 @@ impl Endpoint {
     }
 
     /// Returns why a member that could not check a password is not ready, if the reason is a missing quorum.
-    #[doc(hidden)]
     pub fn missing_quorum(&self) -> Option<&str> {
         let reason = self.readiness.as_ref()?.as_ref().err().filter(|_| !self.answers())?;
         reason.to_lowercase().contains("no leader").then_some(reason)

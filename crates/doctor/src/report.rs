@@ -104,7 +104,6 @@ impl Report {
     }
 
     /// Appends what `note` says about each suggested command to its line, as a comment.
-    #[doc(hidden)]
     pub fn with_notes(mut self, note: fn(&str) -> Option<String>) -> Self {
         let mut pending: Vec<_> = self.findings.iter_mut().collect();
         while let Some(finding) = pending.pop() {
@@ -119,7 +118,6 @@ impl Report {
     }
 
     /// Like [`Report::new`], and also checks the CAs that the client trusts.
-    #[doc(hidden)]
     pub fn with_cas(observed: &Observed, choice: &Choice, cas: &[client::tls::expiry::Validity]) -> Self {
         let found = judge(observed).into_iter().chain(crate::judge::tls_files::own_cas(cas, observed.now));
         let found = found.filter(|finding| choice.wants(finding.cause)).collect();

@@ -108,7 +108,6 @@ pub trait File: Send + Sync {
     /// Returns the same I/O errors as an fsync. Do not ignore them, because a later fsync might not report them again.
     fn write_out(&self) -> io::Result<()>;
     /// Like [`File::write_out`], but may wait only for the writeback that an earlier call has started.
-    #[doc(hidden)]
     fn start_write_out(&self) -> io::Result<()> {
         self.write_out()
     }
@@ -166,7 +165,6 @@ pub trait Mapping: Send + Sync {
     fn will_need(&self, offset: usize, len: usize);
     /// Returns a bit for each of the 64 blocks of `block_bytes` that start at `offset`. It is set if the block is known
     /// to be in the page cache, so that accessing it needs no disk read.
-    #[doc(hidden)]
     fn cached_blocks(&self, _offset: usize, _block_bytes: usize) -> u64 {
         0
     }
@@ -177,7 +175,6 @@ pub trait Mapping: Send + Sync {
     /// If the system's limit on locked memory would be exceeded.
     fn lock(&self, len: usize) -> io::Result<()>;
     /// Like [`Mapping::lock`], if the first `locked` bytes are locked already. Its time depends only on the added length.
-    #[doc(hidden)]
     fn extend_lock(&self, _locked: usize, len: usize) -> io::Result<()> {
         self.lock(len)
     }

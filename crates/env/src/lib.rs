@@ -7,24 +7,19 @@
 mod clock;
 pub mod cpu_cache;
 mod disk;
-#[doc(hidden)]
 pub mod disk_space;
-#[doc(hidden)]
 pub mod pacing;
 pub mod platform;
-#[doc(hidden)]
 pub mod read_errors;
 pub mod real;
 pub mod scheduler;
 pub mod sim;
 pub mod slow;
-#[doc(hidden)]
 pub mod small_file;
 mod unavailable;
 mod uncached;
 
 pub use clock::{Clock, Random, SeededRandom};
 pub use disk::{DIRECT_BLOCK_LEN, DirEntry, Disk, File, LockKind, Mapping, OpenMode};
-#[doc(hidden)]
 pub use unavailable::is_unavailable;
 pub use uncached::{UncachedFile, is_media_error};

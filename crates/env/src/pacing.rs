@@ -108,7 +108,6 @@ impl Pacer {
 
     /// Like [`Pacer::remove_file`], but takes no further step once `is_urgent` returns true. Closing the file then frees
     /// the rest.
-    #[doc(hidden)]
     pub fn remove_file_until(
         &mut self,
         disk: &dyn Disk,

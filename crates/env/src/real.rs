@@ -185,7 +185,6 @@ pub fn is_address_space_limited() -> bool {
 }
 
 /// Returns a limit of this process, or `None` if the call is refused. rustix's `getrlimit` assumes that it never is.
-#[doc(hidden)]
 pub fn resource_limit(resource: Resource) -> Option<Rlimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is valid for one `rlimit`.

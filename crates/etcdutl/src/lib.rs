@@ -20,15 +20,12 @@ mod commands;
 mod compressed;
 mod failure;
 mod files;
-#[doc(hidden)]
 pub mod flushing_writer;
 mod json;
 mod log;
 pub mod offline;
-#[doc(hidden)]
 pub mod output;
 mod print;
-#[doc(hidden)]
 pub mod program;
 mod server_config;
 mod table;

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use cli::{Flags, Invocation};
 
-#[doc(hidden)]
 pub use crate::commands::backup::{history_output, history_report, selection, source_file};
-#[doc(hidden)]
 pub use crate::commands::trial::{FLAGS as TRIAL_FLAGS, Prepared as PreparedTrial};
 use crate::commands::{defrag, directory_backup, restore, status};
 pub use crate::failure::Failure;

@@ -15,7 +15,6 @@
 pub mod duration;
 mod hex;
 mod json;
-#[doc(hidden)]
 pub mod json_writer;
 mod number;
 mod plural;
@@ -25,14 +24,11 @@ mod size;
 mod typed_size;
 
 pub use duration::GoDuration;
-#[doc(hidden)]
 pub use hex::hex;
 pub use json::{Escapes, json_string, log_string, write_json_string};
 pub use number::{NumberFault, boolean, float, int, parse_bool, parse_int, parse_uint, uint};
-#[doc(hidden)]
 pub use plural::counted;
 pub use quoted::{is_printable, quote, quote_list, unquote_front};
-#[doc(hidden)]
 pub use shell::shell_word;
 pub use size::size;
 pub use typed_size::Size;

@@ -19,7 +19,6 @@
 //! - Each deletion is ordinary churn, or belongs to exactly one incident.
 
 #![forbid(unsafe_code)]
-#![doc(hidden)]
 
 mod archive;
 mod area;

@@ -85,7 +85,6 @@ pub fn free_port() -> anyhow::Result<u16> {
 }
 
 /// Returns the first of three consecutive unused ports, like 2379, 2380 and 2381.
-#[doc(hidden)]
 pub fn three_free_ports() -> anyhow::Result<u16> {
     let mut ports = [0; 3];
     while ports[1] != ports[0] + 1 || ports[2] != ports[0] + 2 {

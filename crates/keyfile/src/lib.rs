@@ -20,6 +20,5 @@ mod key;
 mod pem;
 
 pub use key::{Form, Kind, PrivateKey, PublicKey};
-#[doc(hidden)]
 pub use pem::Gap;
 pub use pem::{Block, Broken, Text};

@@ -61,7 +61,6 @@ impl std::fmt::Display for Broken {
 }
 
 /// Text outside the blocks, which may be empty.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// The line on which it starts, counting from 1.
@@ -77,7 +76,6 @@ pub struct Text {
     /// The malformed blocks.
     pub broken: Vec<Broken>,
     /// The text before the first block, between any two, and after the last. Malformed blocks count too.
-    #[doc(hidden)]
     pub gaps: Vec<Gap>,
     /// A guess at the file's format, for the error message if it has no blocks.
     other: Other,

@@ -44,7 +44,6 @@ pub struct Lifecycle {
     pub owners: Vec<Owner>,
     pub finalizers: Vec<String>,
     /// Counts the changes other than those of the status and the metadata. It is 0 for kinds that do not count them.
-    #[doc(hidden)]
     pub generation: i64,
 }
 

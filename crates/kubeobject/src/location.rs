@@ -92,7 +92,6 @@ impl<'a> Location<'a> {
     }
 
     /// Identifies the resource. A watch resumes after a revision, so one revision may change only one of its objects.
-    #[doc(hidden)]
     pub fn resource_id(&self) -> [&'a str; 3] {
         [self.root, self.group.unwrap_or_default(), self.resource]
     }

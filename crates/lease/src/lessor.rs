@@ -389,7 +389,6 @@ impl Lessor {
 
     /// Extends the running leases by `time`, during which this member could not renew them. A lease that
     /// [`Lessor::expired`] has returned stays expired, because its revocation may be in the Raft log.
-    #[doc(hidden)]
     pub fn postpone(&mut self, time: Duration) {
         if time.is_zero() {
             return;

@@ -50,7 +50,6 @@ pub trait ApplyHooks {
     fn now(&mut self) -> Duration;
 
     /// Returns the time at which the next entry starts. An implementation can reuse the end time of the previous one.
-    #[doc(hidden)]
     fn entry_time(&mut self) -> Duration {
         self.now()
     }

@@ -47,7 +47,6 @@ impl Bug {
 }
 
 /// Bugs in the rules for leases, quarantine, requests and the commit index.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuleBug {
     /// A commit index that no entry follows gets no fsync, even on a fast disk.

@@ -34,7 +34,6 @@ pub enum Cause {
 impl Cause {
     /// Returns what is wrong with a database, if anything is. A wrong hash outranks damaged pages, because a repair would
     /// replace data that an operator may want.
-    #[doc(hidden)]
     pub fn of(outvoted_by: Option<Vec<MemberId>>, has_damaged_pages: bool) -> Option<Self> {
         outvoted_by.map(|agreeing| Self::Hash { agreeing }).or(has_damaged_pages.then_some(Self::Pages))
     }
@@ -88,7 +87,6 @@ pub fn decide(
 }
 
 /// Calls [`decide`] for each round of a damaged member, and offers leadership to the best successors first.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Rounds {
     /// The number of consecutive rounds that asked for a transfer.

@@ -4,13 +4,9 @@
 //! with [`crate::Input::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
 //! later renewals.
 
-#[doc(hidden)]
 pub mod expiry;
-#[doc(hidden)]
 pub mod host;
-#[doc(hidden)]
 pub mod renewal;
-#[doc(hidden)]
 pub mod route;
 #[cfg(test)]
 mod test_host;

@@ -37,11 +37,8 @@
 
 pub mod applying;
 mod bugs;
-#[doc(hidden)]
 pub mod catch_up;
-#[doc(hidden)]
 pub mod confirmation;
-#[doc(hidden)]
 pub mod durable_commit;
 mod followers;
 pub mod health;
@@ -50,15 +47,12 @@ mod leader_placement;
 pub mod leases;
 pub mod log;
 mod log_window;
-#[doc(hidden)]
 pub mod machine;
 mod membership_check;
 mod proposals;
 mod raft_status;
 mod released;
-#[doc(hidden)]
 pub mod repair;
-#[doc(hidden)]
 pub mod requests;
 mod successors;
 mod transfer_backoff;
@@ -67,7 +61,6 @@ mod wal_latency;
 use types::{Entry, HardState, MemberId};
 
 pub use bugs::Bug;
-#[doc(hidden)]
 pub use bugs::RuleBug;
 pub use consensus::{Config, LogState, ReadState};
 pub use leader_placement::{Transfer, TransferReason};

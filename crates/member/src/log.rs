@@ -61,7 +61,6 @@ pub enum Step {
 }
 
 /// How to write a commit index that no entry follows.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitWrite {
     /// With [`Wal::sync`].
@@ -124,7 +123,6 @@ impl WalPlanner {
         self.planted = Injected::new(bug);
     }
 
-    #[doc(hidden)]
     pub fn plant_rule(&mut self, bug: RuleBug) {
         self.planted_rule = Injected::new(bug);
     }
@@ -168,7 +166,6 @@ impl WalPlanner {
     }
 
     /// Records how long the steps of a round took.
-    #[doc(hidden)]
     pub fn round_ended(&mut self, wal: &Wal, took: Duration) {
         // A round without an fsync leaves its record in the buffer.
         if wal.buffered_bytes() == 0 {
@@ -179,13 +176,11 @@ impl WalPlanner {
     }
 
     /// Records that a commit index was queued at `time`, without waking the writer.
-    #[doc(hidden)]
     pub fn commit_queued(&mut self, time: Duration) {
         self.sync_deadline.get_or_insert(time + COMMIT_SYNC_DELAY);
     }
 
     /// Returns how to write a buffered commit index whose deadline has passed.
-    #[doc(hidden)]
     pub fn commit_write(&self) -> CommitWrite {
         if self.last_sync > MAX_EXTRA_SYNC || self.planted_rule.is(RuleBug::CommitIndexWithoutFsync) {
             CommitWrite::Flush
@@ -197,7 +192,6 @@ impl WalPlanner {
     /// Returns the time at which the caller must take its queued writes. If there are none, it must then perform
     /// [`WalPlanner::commit_write`] for any buffered records. The time is at most 50 ms away. Call this after each round,
     /// and after each deadline.
-    #[doc(hidden)]
     pub fn sync_deadline(&mut self, wal: &Wal, now: Duration) -> Option<Duration> {
         let expected = match std::mem::replace(&mut self.next_commit, NextCommit::Unexpected) {
             NextCommit::Unexpected => None,
@@ -221,7 +215,6 @@ impl WalPlanner {
 ///
 /// # Panics
 /// If the write would leave a gap, which makes the WAL unreadable, or take back a term or a vote.
-#[doc(hidden)]
 pub fn assert_continues(wal: &Wal, persist: &Persist) {
     let stored = wal.hard_state();
 

@@ -308,7 +308,6 @@ impl Member {
     }
 }
 
-#[doc(hidden)]
 impl Member {
     /// Unwraps a member that has just been created.
     pub fn into_machine(mut self, settings: Settings) -> Machine {

@@ -121,13 +121,11 @@ impl CompactionJob {
     }
 
     /// Returns the size of the records deleted so far.
-    #[doc(hidden)]
     pub fn deleted_bytes(&self) -> usize {
         self.deleted_bytes
     }
 
     /// Returns the keys that still need the damaged leaf at which the job has failed.
-    #[doc(hidden)]
     pub fn blocking_keys(&self) -> &[Vec<u8>] {
         &self.blocking_keys
     }

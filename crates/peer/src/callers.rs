@@ -30,7 +30,6 @@ use crate::server::ACCEPT_RETRY_DELAY;
 const MAX_CALLERS: usize = 64;
 
 /// A member that has tried to exchange Raft messages.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub id: MemberId,
@@ -45,7 +44,6 @@ struct Recorder {
 }
 
 /// Returns the members that connect to `listeners` within `period`. The sockets stay open for the transport.
-#[doc(hidden)]
 pub async fn listen_for_callers(
     listeners: &[Listener],
     own: RemoteCluster,

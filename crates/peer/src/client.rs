@@ -55,7 +55,6 @@ pub struct RemoteCluster {
 }
 
 /// Everything that a member reports at `/members`.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Description {
     pub cluster: RemoteCluster,
@@ -206,7 +205,6 @@ impl Client {
     }
 
     /// Asks the member at this URL about its cluster and itself.
-    #[doc(hidden)]
     pub async fn describe(&self, url: &str, limit: Duration) -> Result<Description, AskError> {
         let answer = self.get(url, "/members", limit).await?;
         let members = members_of(&answer)?;
@@ -298,7 +296,6 @@ impl Client {
     }
 
     /// Makes a request that needs neither Raft nor a disk. [`Client::downgrade_enabled`] can then use its connection.
-    #[doc(hidden)]
     pub async fn ping(&self, url: &str, limit: Duration) -> Result<(), AskError> {
         self.get(url, prober::PATH, limit).await.map(drop)
     }

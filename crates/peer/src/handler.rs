@@ -106,19 +106,16 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Returns whether to abandon the snapshot that is being received, because this member's disk is stalled. An etcd leader
     /// has no timeout for a transfer, and its database and Raft log grow until the transfer ends.
-    #[doc(hidden)]
     fn abandons_snapshot(&self) -> bool {
         false
     }
 
     /// Returns the number of keys in this member's store.
-    #[doc(hidden)]
     fn key_count(&self) -> Option<u64> {
         None
     }
 
     /// Identifies the data from which this member began, as an HTTP header value.
-    #[doc(hidden)]
     fn origin(&self) -> Option<String> {
         None
     }

@@ -75,7 +75,6 @@ pub use log::{Fields, Log};
 pub use metrics::{Gauge, Metrics, PeerMetrics, SavedDatabase};
 pub use repair::{CopyError, CopyRequest, OutgoingCopy};
 pub use series::{Distribution, Series, Value};
-#[doc(hidden)]
 pub use status::Contact;
 pub use telemetry::log::Level;
 pub use telemetry::metrics::kinds::{Counter, Histogram};

@@ -21,7 +21,6 @@ pub(crate) struct Failure {
 }
 
 /// What this member has recently observed of a peer.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contact {
     /// Data is arriving from the peer.

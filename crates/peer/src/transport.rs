@@ -240,7 +240,6 @@ impl Transport {
 
     /// Returns what was recently observed of a peer. This notices a silent network partition sooner than
     /// [`Transport::active_since`].
-    #[doc(hidden)]
     pub fn contact(&self, id: MemberId) -> Contact {
         self.inner.peer(id).map_or(Contact::Silent, |peer| peer.contact())
     }
@@ -260,7 +259,6 @@ impl Transport {
 
     /// Returns the peer URLs of each member that has asked for a stream since the last call, and has this cluster's ID, but
     /// was neither a peer nor removed.
-    #[doc(hidden)]
     pub fn take_unknown_callers(&self) -> Vec<Vec<String>> {
         std::mem::take(&mut *self.inner.unknown_callers.lock()).into_values().collect()
     }

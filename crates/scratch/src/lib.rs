@@ -16,10 +16,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use directory::{Scratch, default_parent};
-#[doc(hidden)]
 pub use ownership::Ownership;
 pub use space::{Space, Writer};
-#[doc(hidden)]
 pub use wal_copy::OpenWal;
 
 /// Why a temporary file could not be written.

@@ -27,7 +27,6 @@ impl Space {
     }
 
     /// Keeps `margin` bytes free, and stays above the level at which a kubelet would evict pods.
-    #[doc(hidden)]
     pub fn above_eviction(dir: &Path, margin: u64) -> Result<Self, Error> {
         Ok(Self::new(dir, Usage::of(dir)?.map_or(margin, |usage| usage.reserve(margin))))
     }

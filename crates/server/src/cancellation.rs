@@ -3,7 +3,6 @@
 use tokio::sync::watch;
 
 /// Lets another thread cancel a start. Clones share the state.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Cancellation {
     is_cancelled: watch::Sender<bool>,

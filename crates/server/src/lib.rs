@@ -31,7 +31,6 @@ mod old_peers;
 mod options;
 mod panics;
 mod polling;
-#[doc(hidden)]
 pub mod preflight;
 pub mod repair;
 pub mod security;

@@ -68,7 +68,6 @@ impl TimeoutExtension {
 
 /// Runs `start`, and extends the start timeout while the process moves much data. Receiving, defragmenting or loading a large
 /// database can exceed any fixed timeout, and would begin again after each restart.
-#[doc(hidden)]
 pub fn extending_timeout<T>(start: impl FnOnce() -> T) -> T {
     let mut activity = DiskActivity::default();
     let is_busy = move || activity.is_busy(&std::fs::read_to_string("/proc/self/io").unwrap_or_default());

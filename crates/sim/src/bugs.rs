@@ -6,7 +6,6 @@ pub enum Bug {
     /// A bug in the state machines of the `member` crate.
     Member(member::Bug),
     /// A bug in the rules of the `member` crate for leases, quarantine, requests and the commit index.
-    #[doc(hidden)]
     Rule(member::RuleBug),
     /// The vote is omitted from the persisted hard state.
     ForgetVote,

@@ -16,7 +16,6 @@
 #![forbid(unsafe_code)]
 
 mod compare;
-#[doc(hidden)]
 pub mod extract;
 pub mod offline;
 pub mod online;
@@ -24,7 +23,6 @@ mod replay;
 mod report;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod wal_replay;
 
 use std::path::{Path, PathBuf};
@@ -37,7 +35,6 @@ pub use report::{Report, Verdict};
 
 /// The settings of both forms of a trial.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Settings {
     pub wal_dir: PathBuf,
     pub space: Space,

@@ -16,7 +16,6 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
 }
 
 /// Like [`run`], but `unpack` writes the scratch copy of each snapshot, so that it can decompress them.
-#[doc(hidden)]
 pub fn run_with(
     settings: &Settings,
     sources: [&Path; 2],
@@ -73,7 +72,6 @@ fn require_valid_hash(source: &Path, copy: &Path) -> Result<(), Error> {
 }
 
 /// A snapshot ends with the SHA-256 checksum of the database.
-#[doc(hidden)]
 pub fn has_valid_hash(path: &Path) -> io::Result<bool> {
     Ok(SnapshotFile::open(path)?.verify()? == Verdict::Valid)
 }

@@ -28,7 +28,6 @@ const MAX_GAPS: usize = 3;
 const MAX_DOWNLOAD_ATTEMPTS: usize = 3;
 
 /// The member that writes the WAL. A call that may succeed later fails with [`Error::Unavailable`].
-#[doc(hidden)]
 pub trait Member {
     /// Fails unless the member has these IDs.
     fn find(&mut self, member_id: u64, cluster_id: u64) -> Result<(), Error>;
@@ -39,7 +38,6 @@ pub trait Member {
 
 /// When to compare, and when to stop.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Schedule {
     pub duration: Duration,
     pub compare_every: Option<Duration>,

@@ -11,7 +11,6 @@ mod causes;
 mod ids;
 mod level;
 mod os;
-#[doc(hidden)]
 pub mod patch_releases;
 mod proxy;
 pub mod quorum;
@@ -29,14 +28,12 @@ pub use os::os_reason;
 pub use proxy::{Proxy, ProxyRules};
 pub use raft::{ConfState, Entry, EntryKind, HardState, Snapshot};
 pub use range::KeyRange;
-#[doc(hidden)]
 pub use range::prefix_end;
 pub use revision::{ParseRevisionError, RecordKey, Revision};
 pub use version::{CompatVersion, ParseVersionError, Version};
 
 /// The directory in which `etcdutl` builds a member before renaming it to `member`. A server that finds it refuses to
 /// start.
-#[doc(hidden)]
 pub const RESTORING: &str = "member.restoring";
 
 /// The index and term of an entry in the Raft log.

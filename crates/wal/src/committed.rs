@@ -73,7 +73,6 @@ pub fn read_committed<E: From<HistoryError>>(
 ///
 /// # Errors
 /// The reason why the WAL cannot supply the first entry.
-#[doc(hidden)]
 pub fn read_committed_range(
     disk: &dyn Disk,
     dir: &Path,
@@ -117,7 +116,6 @@ impl From<HistoryError> for Stop {
 const UNBOUNDED: LogPosition = LogPosition { index: u64::MAX, term: u64::MAX };
 
 /// Reads the committed entries of a WAL that another process may be appending to. It keeps no file open between calls.
-#[doc(hidden)]
 pub struct CommittedReader {
     dir: PathBuf,
     segment: SegmentName,

@@ -33,18 +33,15 @@ mod spare;
 mod survey;
 mod wal;
 
-#[doc(hidden)]
 pub use committed::{CommittedReader, read_committed_range};
 pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
-#[doc(hidden)]
 pub use lookup::EntryLookup;
 pub use purge::{purge, purge_paced_until, purge_unneeded};
 pub use replace::{find_metadata, set_aside_through, start_over};
 pub use replay::{Replayed, newest_valid_snapshot, read, read_visiting, valid_snapshots};
 pub use scrub::Scrubber;
-#[doc(hidden)]
 pub use segment::open_segment;
 pub use segment::{SegmentName, exists, segments};
 pub use spare::{Prepared, Preparer};

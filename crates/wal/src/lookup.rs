@@ -39,7 +39,6 @@ impl EntryLookup {
     }
 
     /// Frees the entries that are kept for repeated reads.
-    #[doc(hidden)]
     pub fn forget_recent(&mut self) {
         self.recent.clear();
     }

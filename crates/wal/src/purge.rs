@@ -22,7 +22,6 @@ pub fn purge(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize) -> Result<V
 }
 
 /// Like [`purge`], but also keeps the segments with the entries from index `needed` on.
-#[doc(hidden)]
 pub fn purge_unneeded(
     disk: &dyn Disk,
     dir: &Path,
@@ -34,7 +33,6 @@ pub fn purge_unneeded(
 }
 
 /// Like [`purge_unneeded`], but removes files without pauses and fsyncs while `is_urgent` returns true.
-#[doc(hidden)]
 pub fn purge_paced_until(
     disk: &dyn Disk,
     dir: &Path,

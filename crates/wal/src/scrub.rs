@@ -62,7 +62,6 @@ impl Scrubber {
     }
 
     /// Returns a scrubber whose first pass reads only the segment that this one opened last.
-    #[doc(hidden)]
     #[must_use]
     pub fn repeat_segment(&self) -> Self {
         let fresh = Self::new(self.disk.clone(), self.dir.clone(), self.written.clone());

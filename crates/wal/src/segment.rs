@@ -86,7 +86,6 @@ pub(crate) fn path_of(dir: &Path, name: SegmentName) -> PathBuf {
 }
 
 /// Opens a segment for reading. Its contents stay intact while it is open, even if it is purged.
-#[doc(hidden)]
 pub fn open_segment(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn File>> {
     unless_purged(disk, path, disk.open(path, OpenMode::Read)?)
 }

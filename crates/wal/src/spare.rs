@@ -113,12 +113,10 @@ impl Preparer {
     }
 
     /// [`Preparer::step_if_needed`] keeps ahead of the writer if it is called whenever the WAL has grown by this much.
-    #[doc(hidden)]
     pub const INTERVAL_BYTES: u64 = MAX_RESERVE_LEN;
 
     /// Like [`Preparer::step`], but is done once the next segment's file exists and the space that the writer will
     /// reserve next is filled. It fills nothing while [`crate::Wal::skip_zeros`] is in effect.
-    #[doc(hidden)]
     pub fn step_if_needed(&mut self) -> Result<Prepared, Error> {
         let mut state = self.space.lock();
         if state.spare.is_none() && state.tail.is_some() {

@@ -15,7 +15,6 @@ use crate::format::{
 use crate::segment::{open_segment, path_of, segments};
 
 /// What the valid records of a WAL show.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Survey {
@@ -30,7 +29,6 @@ pub struct Survey {
 }
 
 /// Reads all segments. The WAL is not modified.
-#[doc(hidden)]
 pub fn survey(disk: &dyn Disk, dir: &Path) -> Result<Survey, Error> {
     let mut survey = Survey::default();
     for name in segments(disk, dir)? {

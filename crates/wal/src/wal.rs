@@ -127,7 +127,6 @@ impl Segment {
 }
 
 /// A WAL that has been locked and read, but not yet modified.
-#[doc(hidden)]
 #[non_exhaustive]
 pub struct LockedWal {
     disk: Arc<dyn Disk>,
@@ -237,7 +236,6 @@ impl Wal {
     }
 
     /// The first half of [`Wal::open_visiting`], which changes no file.
-    #[doc(hidden)]
     pub fn lock_and_read(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -274,7 +272,6 @@ impl Wal {
     }
 
     /// The second half of [`Wal::open_visiting`]. Also returns the path of the `.broken` copy, if it removed a torn write.
-    #[doc(hidden)]
     pub fn open_locked(locked: LockedWal, options: Options) -> Result<(Wal, Option<PathBuf>), Error> {
         let LockedWal { disk, dir, segments, metadata, hard_state, last_index, crc, offset, is_torn } =
             locked;
@@ -347,7 +344,6 @@ impl Wal {
     }
 
     /// Returns the size of the records that are appended but not yet written. They change only the commit index.
-    #[doc(hidden)]
     pub fn buffered_bytes(&self) -> u64 {
         self.encoder.bytes().len() as u64
     }
@@ -368,13 +364,11 @@ impl Wal {
     }
 
     /// Returns the commit index as of the last [`Wal::sync`], or 0 before the first.
-    #[doc(hidden)]
     pub fn durable_commit(&self) -> u64 {
         self.durable_commit
     }
 
     /// Writes the buffered records without an fsync. They then survive the end of the process, but not a power failure.
-    #[doc(hidden)]
     pub fn flush(&mut self) -> Result<(), Error> {
         self.check()?;
         self.write()?;
@@ -434,7 +428,6 @@ impl Wal {
 
     /// Sets whether [`Preparer::step_if_needed`] leaves out the zeros, because they cost more than they save under the
     /// current load.
-    #[doc(hidden)]
     pub fn skip_zeros(&self, skips: bool) {
         self.space.skip_zeros(skips);
     }

@@ -29,7 +29,6 @@ const BLOCKING: [&str; 12] = [
 ];
 
 /// Returns the [`condition`], which is also `Stalled` once a moved member has not served for too long, or was OOM-killed.
-#[doc(hidden)]
 pub fn of_cluster(world: &World, conditions: &[Finding]) -> Option<Finding> {
     let found = condition(conditions)?;
 

@@ -16,13 +16,11 @@
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
 
-#[doc(hidden)]
 pub mod admission;
 mod adoption;
 mod bootstrap;
 pub(crate) mod certificates;
 mod constraints;
-#[doc(hidden)]
 pub mod copies;
 mod fencing;
 mod invariants;
@@ -31,7 +29,6 @@ pub(crate) mod last_copy;
 mod members;
 mod moves;
 mod old_members;
-#[doc(hidden)]
 pub mod origins;
 mod pods;
 mod problems;
@@ -42,7 +39,6 @@ mod restore_outcome;
 mod rollout;
 mod rollout_slots;
 pub mod safety;
-#[doc(hidden)]
 pub mod settings;
 mod step;
 mod stops;
@@ -54,7 +50,6 @@ mod world;
 
 pub use adoption::Adoption;
 pub(crate) use bootstrap::BIRTH;
-#[doc(hidden)]
 pub use constraints::{Constraints, Failures};
 pub(crate) use problems::HEALTH_CHECK_FAILED;
 pub use promotion::raise_template;
@@ -82,7 +77,6 @@ pub fn next(world: &World) -> Next {
 }
 
 /// Returns the next step. [`Constraints::apply`] must have prepared `world`.
-#[doc(hidden)]
 pub fn decide(world: &World, constraints: &Constraints) -> Next {
     // Only the result of all rules shows that a member's stop is no longer planned.
     let next = match (apply_rules(world, constraints), moves::end_move(world)) {

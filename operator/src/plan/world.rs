@@ -452,7 +452,6 @@ impl World {
     }
 
     /// Assigns each entry of the member list to the member with its ID, whatever its peer URL suggests.
-    #[doc(hidden)]
     pub fn identify_peers(&mut self) {
         let Some(mut roster) = self.roster.take() else { return };
 

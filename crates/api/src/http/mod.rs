@@ -22,7 +22,6 @@ use types::CompatVersion;
 pub use access::{AccessControl, Allowed};
 pub use debug::{DebugPages, debug_page};
 pub use health::HealthCounters;
-#[doc(hidden)]
 pub use repairing::Repairing;
 pub use telemetry::profile::{DebugPage, DebugRequest};
 
@@ -30,7 +29,6 @@ use crate::grpc::{HttpBody, Peer};
 use crate::member::Member;
 
 const NO_SNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
-#[doc(hidden)]
 pub const PLAIN_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
 /// Generates the body of a response on demand.
@@ -219,7 +217,6 @@ pub(crate) fn body(text: impl Into<Bytes>) -> HttpBody {
 }
 
 /// Returns a response with this content type and body.
-#[doc(hidden)]
 pub fn typed(status: StatusCode, content_type: HeaderValue, text: impl Into<Bytes>) -> Response<HttpBody> {
     let mut response = Response::new(body(text));
     *response.status_mut() = status;
@@ -228,7 +225,6 @@ pub fn typed(status: StatusCode, content_type: HeaderValue, text: impl Into<Byte
 }
 
 /// Returns an error response in the format of Go's `http.Error`: plain text followed by a newline.
-#[doc(hidden)]
 pub fn error(status: StatusCode, text: &str) -> Response<HttpBody> {
     let mut response = typed(status, PLAIN_TEXT, format!("{text}\n"));
     response.headers_mut().insert(NO_SNIFF, HeaderValue::from_static("nosniff"));

@@ -27,7 +27,6 @@ pub(super) struct Abstention {
     candidate: Option<u64>,
 }
 
-#[doc(hidden)]
 impl Consensus {
     /// Makes a member that has just started abstain until it has an entry of a term after `term`.
     pub fn abstain_through(&mut self, term: u64) {

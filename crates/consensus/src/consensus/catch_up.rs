@@ -12,7 +12,6 @@ use crate::evicted::{EvictedBatch, LoadedBatch};
 
 const MAX_UNACKNOWLEDGED_BATCHES: usize = 4;
 
-#[doc(hidden)]
 impl Consensus {
     /// Like [`Consensus::compact`], but the entries stay in the Raft log. It evicts whole batches of `batch_bytes`.
     pub fn evict(&mut self, index: u64, batch_bytes: u64) {

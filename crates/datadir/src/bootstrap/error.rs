@@ -184,7 +184,6 @@ pub enum Error {
 
 impl Error {
     /// Returns whether a restored database was refused because of the WAL from before the restore.
-    #[doc(hidden)]
     pub fn is_old_wal(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.get_ref().is_some_and(|source| source.is::<OldWal>()))
     }

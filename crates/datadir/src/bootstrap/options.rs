@@ -116,7 +116,6 @@ impl Default for Integrity {
 }
 
 impl Integrity {
-    #[doc(hidden)]
     pub fn new(checksums: bolt::Checksums, self_repair: bool) -> Self {
         Self { checksums, self_repair }
     }

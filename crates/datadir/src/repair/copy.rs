@@ -49,7 +49,6 @@ pub trait Sources {
     }
 
     /// Asks the service manager not to interrupt the start until the result is dropped.
-    #[doc(hidden)]
     fn extend_start_timeout(&self) -> Box<dyn std::any::Any> {
         Box::new(())
     }

@@ -196,19 +196,16 @@ impl Repair<'_> {
 
     /// Like [`Repair::prepare`], but compares each candidate with `state`, the member's last commit. Without that, a
     /// wrong candidate is only rejected by the next start.
-    #[doc(hidden)]
     pub fn prepare_from(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
         self.prepare_with(need, std::slice::from_ref(state), |search| search.while_running(need))
     }
 
     /// Like [`Repair::prepare_from`], for when that has found no source: corrects the flipped bits in `state`.
-    #[doc(hidden)]
     pub fn prepare_corrected(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
         self.prepare_with(need, std::slice::from_ref(state), |search| search.try_correction())
     }
 
     /// Performs [`member::repair::Step::Prepare`].
-    #[doc(hidden)]
     pub fn perform(
         &self,
         attempt: member::repair::Attempt,
@@ -251,14 +248,12 @@ impl Repair<'_> {
     }
 
     /// Deletes the database that [`Repair::prepare`] has built, because the damage has not lasted.
-    #[doc(hidden)]
     pub fn cancel(&self) {
         self.discard(&self.prepared());
     }
 
     /// Fails if the WAL is damaged, because a start would then reject a prepared database. A record that is being written
     /// can look like damage, so a running member must try again.
-    #[doc(hidden)]
     pub fn check_wal(&self) -> Result<(), Refusal> {
         match OwnLog::read(&**self.disk, self.options)? {
             Some(log) if !log.is_torn => Ok(()),
@@ -412,7 +407,6 @@ impl Repair<'_> {
     }
 
     /// Fails if repairs are disabled or the daily limit is reached.
-    #[doc(hidden)]
     pub fn check_limit(&self) -> Result<(), Refusal> {
         if !self.integrity.self_repair {
             return Err(Refusal::Off);
@@ -426,7 +420,6 @@ impl Repair<'_> {
     }
 
     /// Records a repair, and returns the number of repairs of this data directory.
-    #[doc(hidden)]
     pub fn count(&self) -> Result<u64, Refusal> {
         let member_dir = self.options.member_dir();
         let mut ledger = Ledger::load(&**self.disk, &member_dir);

@@ -29,7 +29,6 @@ use crate::observed::{
 use crate::report::Choice;
 
 pub use endpoint::metrics;
-#[doc(hidden)]
 pub use state::probe;
 
 /// The default time between the two metrics samples. `--for` overrides it.

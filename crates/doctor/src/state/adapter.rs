@@ -27,7 +27,6 @@ const REPORTS_SINCE: Version = Version::new(0, 5, 0);
 
 impl Observed {
     /// Returns the input of the verdicts.
-    #[doc(hidden)]
     pub fn cluster(&self) -> Cluster {
         let members: Vec<_> = self.roster().iter().map(|member| self.describe(member)).collect();
         let conflicts =
@@ -59,7 +58,6 @@ impl Observed {
     }
 
     /// Returns what is unknown about the TLS of a running member after a restart. None of it is an obstacle.
-    #[doc(hidden)]
     pub fn unchecked_tls(&self, id: u64) -> Vec<String> {
         let Some(report) = self.report(id) else { return Vec::new() };
         let listed = self.roster().iter().filter(|member| member.id == id);

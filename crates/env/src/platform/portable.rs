@@ -31,7 +31,6 @@ pub fn forbidden_calls() -> &'static [&'static str] {
 }
 
 /// Does nothing: only Linux has that call.
-#[doc(hidden)]
 pub fn avoid_forbidden_clone3() {}
 
 pub(crate) fn may_call(_: &str) -> bool {

@@ -197,19 +197,16 @@ impl Reads {
     }
 
     /// Returns whether an entry up to `index` may revoke `lease` and may not be applied yet. Only a leader can tell.
-    #[doc(hidden)]
     pub fn may_revoke(&self, lease: LeaseId, index: u64) -> bool {
         self.state.lock().revocations.may_revoke(lease, index)
     }
 
     /// Replaces the real clock, for the simulator.
-    #[doc(hidden)]
     pub fn set_virtual_time(&mut self, now: Instant) {
         self.state.get_mut().virtual_time = Some(now);
     }
 
     /// Returns when the latest answered round began. A quorum has confirmed the leader since.
-    #[doc(hidden)]
     pub fn confirmed_since(&self) -> Option<Instant> {
         self.state.lock().answered_begun_at
     }

@@ -23,7 +23,6 @@ use crate::start::run_error::RunError;
 pub(crate) use frontend::Frontend;
 use frontend::Purpose;
 pub(crate) use standby::Spare;
-#[doc(hidden)]
 pub use standby::Standby;
 
 /// The number of file descriptors that are reserved for purposes other than client connections.

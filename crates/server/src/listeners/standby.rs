@@ -43,7 +43,6 @@ impl Spare {
 
 /// Serves the spare sockets until the next run of the member takes over. The default serves none.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Standby {
     follows_repair: bool,
     spares: Vec<Spare>,

@@ -120,7 +120,6 @@ impl Limit {
 impl Shares {
     /// Returns the shares under the limit that the cgroup has now. They stay as they are if it has none, because a limit
     /// that cannot be read looks the same.
-    #[doc(hidden)]
     #[must_use]
     pub fn refreshed(self) -> Self {
         cgroup::limit_bytes().map_or(self, |bytes| self.in_cgroup(bytes))

@@ -13,7 +13,6 @@ pub(crate) mod peers;
 mod recovery_password;
 pub(crate) mod report;
 pub(crate) mod space_report;
-#[doc(hidden)]
 pub mod state_dump;
 pub(crate) mod version_hold;
 

@@ -9,7 +9,6 @@
 mod cancellation;
 pub mod damage;
 pub mod ending;
-#[doc(hidden)]
 pub mod failure;
 mod first_start;
 pub(crate) mod lock_holder;
@@ -64,7 +63,6 @@ use network::Network;
 use pipeline::{Pipeline, compaction_thread, raft_settings, watch_thread};
 use shipper::Shipper;
 
-#[doc(hidden)]
 pub use crate::cancellation::Cancellation;
 pub use crate::options::Options;
 pub use crate::{bootstrap, repair};

@@ -216,7 +216,6 @@ families! {
 
 impl Families {
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const LAST_COMPARED: Description = Description {
         name: "retcd_member_last_compared_timestamp_seconds",
         kind: Kind::Gauge,
@@ -225,7 +224,6 @@ impl Families {
     };
 
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const LAST_COMPARED_REVISION: Description = Description {
         name: "retcd_member_last_compared_revision",
         kind: Kind::Gauge,
@@ -234,7 +232,6 @@ impl Families {
     };
 
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const TLS_NOT_AFTER: Description = Description {
         name: "retcd_tls_not_after_timestamp_seconds",
         kind: Kind::Gauge,
@@ -243,7 +240,6 @@ impl Families {
     };
 
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const TLS_NOT_BEFORE: Description = Description {
         name: "retcd_tls_not_before_timestamp_seconds",
         help: "When a certificate, CA or CRL in this member's TLS files became valid.",
@@ -251,7 +247,6 @@ impl Families {
     };
 
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const ROLLBACK_SETTING: Description = Description {
         name: "retcd_rollback_setting_info",
         kind: Kind::Gauge,
@@ -260,7 +255,6 @@ impl Families {
     };
 
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const IGNORED_SETTING: Description = Description {
         name: "retcd_ignored_setting_info",
         kind: Kind::Gauge,
@@ -269,7 +263,6 @@ impl Families {
     };
 
     /// A gauge that only a member exports.
-    #[doc(hidden)]
     pub const KEPT_DAMAGED_BYTES: Description = Description {
         name: "retcd_kept_damaged_files_bytes",
         kind: Kind::Gauge,
@@ -278,7 +271,6 @@ impl Families {
     };
 
     /// Whether the member is isolated, which only a member exports.
-    #[doc(hidden)]
     pub const REDIRECTING_CLIENTS: Description = Description {
         name: "retcd_redirecting_clients",
         kind: Kind::Gauge,
@@ -287,7 +279,6 @@ impl Families {
     };
 
     /// The calls that an isolated member has refused, which only a member exports.
-    #[doc(hidden)]
     pub const REDIRECTED_CALLS: Description = Description {
         name: "retcd_redirected_calls_total",
         kind: Kind::Counter,
@@ -296,7 +287,6 @@ impl Families {
     };
 
     /// The progress of followers that are catching up, which only a member exports.
-    #[doc(hidden)]
     pub const CATCH_UP: [Description; 3] = [
         Description {
             name: "retcd_catch_up_snapshot_remaining_bytes",
@@ -319,7 +309,6 @@ impl Families {
     ];
 
     /// A gauge with fractional values, which only a member exports.
-    #[doc(hidden)]
     pub const WAL_PENDING_WRITE_AGE: Description = Description {
         name: "retcd_wal_pending_write_age_seconds",
         kind: Kind::Gauge,

@@ -189,7 +189,6 @@ fn threads(as_text: bool) -> DebugPage {
 }
 
 /// Returns the stacks of the other threads that respond within a second, or the reason why there are none.
-#[doc(hidden)]
 pub fn thread_stacks() -> String {
     sampler::dump().map_or_else(|error| format!("no stacks: {error}\n"), |counts| stacks_text(&counts))
 }

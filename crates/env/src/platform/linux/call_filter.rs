@@ -40,7 +40,6 @@ pub(crate) fn may_call(name: &str) -> bool {
 ///
 /// glibc falls back to `clone`, which etcd uses, only after `ENOSYS`. So this adds a filter that returns that error: of
 /// several filters that fail a call, the newest chooses the number.
-#[doc(hidden)]
 pub fn avoid_forbidden_clone3() {
     match std::thread::Builder::new().spawn(|| {}) {
         Ok(probe) => drop(probe.join()),

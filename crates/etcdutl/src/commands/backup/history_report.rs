@@ -90,7 +90,6 @@ impl Report<'_> {
     }
 
     /// Returns the numbers of the incidents in the order in which they are shown.
-    #[doc(hidden)]
     pub fn order(&self) -> Vec<usize> {
         let incidents = &self.findings.incidents;
         let mut numbers = Vec::from_iter(1..=incidents.len());
@@ -101,14 +100,12 @@ impl Report<'_> {
     }
 
     /// Returns how many incidents are shown at a time.
-    #[doc(hidden)]
     pub fn page_len(&self) -> usize {
         let count = self.findings.incidents.len();
         if self.lists_keys || count <= MAX_SHORT_LIST { count } else { PAGE }
     }
 
     /// For a long list, counts the deletions by namespace or prefix.
-    #[doc(hidden)]
     pub fn overview(&self) -> Option<String> {
         let Findings { incidents, deletions, .. } = self.findings;
         if incidents.len() <= MAX_SHORT_LIST {
@@ -255,7 +252,6 @@ impl Report<'_> {
     }
 
     /// Begins the JSON record of the missing keys that only the WAL shows, if it adds anything.
-    #[doc(hidden)]
     pub fn wal_record(&self) -> Option<Object> {
         let Findings { deletions, incidents, journal, wal_problems, .. } = self.findings;
         let listed = deletions.all.iter().filter(|one| one.is_unverified() && !one.is_churn);
@@ -293,7 +289,6 @@ impl Report<'_> {
         format!("{}\n{}", record.end(), self.coverage_json())
     }
 
-    #[doc(hidden)]
     pub fn coverage_json(&self) -> String {
         let Findings { coverage, incidents, searched_until, .. } = self.findings;
         // A script that runs these commands must not accept unverified values.
@@ -343,7 +338,6 @@ impl Report<'_> {
 }
 
 /// Returns the flags that choose some revisions, or without those, the unverified incidents.
-#[doc(hidden)]
 pub fn choice_flags(selection: &Selection, revisions: Option<Revisions>) -> String {
     let period =
         revisions.map_or("--accept-wal-values".to_owned(), |revisions| format!("--revisions {revisions}"));
@@ -351,7 +345,6 @@ pub fn choice_flags(selection: &Selection, revisions: Option<Revisions>) -> Stri
 }
 
 /// Returns the commands that preview a reversal. Each begins with `undo`.
-#[doc(hidden)]
 pub fn reversal_commands(undo: &str, overwrites: &Overwrites) -> Vec<String> {
     let revisions = overwrites.revisions;
     let command = |keys| format!("{undo} {} --revisions {revisions} --dry-run", shell_words(&keys));
