@@ -126,32 +126,12 @@ async fn merge_all(
     Ok(damaged)
 }
 
-/// Runs the merges that are due. Then deletes expired objects, and log objects that a merged object has replaced.
-/// Returns the remaining objects.
-///
-/// # Errors
-/// A request to the object storage failed. The next call does the remaining work.
-pub async fn tidy(store: &Store, policy: &Policy, now: Moment) -> Result<Catalog, StoreError> {
-    let mut catalog = merge_due_for(store, policy, now).await?;
-    let gone = delete(store, &catalog, policy, now).await?;
-    catalog.forget_all(&gone);
-    Ok(catalog)
-}
-
-/// Runs the merges that are due, and returns the resulting catalog.
-///
-/// # Errors
-/// A request to the object storage failed. The next call does the remaining work.
-pub async fn merge_due(store: &Store, now: Moment) -> Result<Catalog, StoreError> {
-    run_merges(store, |catalog| catalog.merges(now)).await
-}
-
-/// Like [`merge_due`], but takes the retention policy into account. If `policy` keeps everything, the bucket's
+/// Runs the merges that are due, and returns the resulting catalog. If `policy` keeps everything, the bucket's
 /// lifecycle rules may delete objects by age, so every hour is merged into a level-2 object.
 ///
 /// # Errors
-/// As for [`merge_due`].
-pub async fn merge_due_for(store: &Store, policy: &Policy, now: Moment) -> Result<Catalog, StoreError> {
+/// A request to the object storage failed. The next call does the remaining work.
+pub async fn merge_due(store: &Store, policy: &Policy, now: Moment) -> Result<Catalog, StoreError> {
     run_merges(store, |catalog| catalog.merges_for(now, policy.window.is_none())).await
 }
 
@@ -393,7 +373,9 @@ mod tests {
             let name = Name::Mark(MarkName::new(&format!("day-{day}")).unwrap());
             store.put(&name, records::write(&mark)).await.unwrap();
         }
-        let left = tidy(&store, &policy, time(9)).await.unwrap();
+        let mut left = merge_due(&store, &policy, time(9)).await.unwrap();
+        let gone = delete(&store, &left, &policy, time(9)).await.unwrap();
+        left.forget_all(&gone);
         let named = |catalog: &Catalog| catalog.marks.iter().map(ToString::to_string).collect::<Vec<_>>();
         let expected = ["day-5", "day-6", "day-7", "day-8", "day-9"];
         assert_eq!(named(&store.catalog().await.unwrap()), expected);

@@ -224,14 +224,6 @@ impl Transport {
         }
     }
 
-    /// Removes all peers and closes their connections.
-    pub fn remove_all_peers(&self) {
-        let ids: Vec<_> = self.inner.members.read().peers.keys().copied().collect();
-        for id in ids {
-            self.remove_peer(id);
-        }
-    }
-
     /// Returns the time since which a peer has been continuously reachable, or `None` if it is unreachable or unknown.
     pub fn active_since(&self, id: MemberId) -> Option<std::time::Instant> {
         let since = self.inner.peer(id)?.active_since()?;

@@ -293,8 +293,8 @@ fn start_tracing(config: &Config) -> Result<Option<Arc<Tracer>>, RunError> {
     let mut tracing = config.tracing.clone();
     let variable = |name: &str| std::env::var(name).ok();
     let environment = otlp::Environment::read(&mut tracing, |flag| config.is_given(flag), &variable);
-    let tracer = Tracer::start_in(&tracing, environment)
-        .map_err(|error| RunError::Start(StartError::Thread(error)))?;
+    let tracer =
+        Tracer::start(&tracing, environment).map_err(|error| RunError::Start(StartError::Thread(error)))?;
     if tracer.is_some() {
         log::info!("distributed tracing setup enabled");
         log::debug!(

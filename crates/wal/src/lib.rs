@@ -38,7 +38,7 @@ pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
 pub use lookup::EntryLookup;
-pub use purge::{purge, purge_paced_until, purge_unneeded};
+pub use purge::purge;
 pub use replace::{find_metadata, set_aside_through, start_over};
 pub use replay::{Replayed, newest_valid_snapshot, read, read_visiting, valid_snapshots};
 pub use scrub::Scrubber;

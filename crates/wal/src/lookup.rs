@@ -116,7 +116,7 @@ mod tests {
     use types::HardState;
 
     use super::*;
-    use crate::{Batch, Options, Wal, purge_unneeded};
+    use crate::{Batch, Options, Wal, purge};
 
     fn entries(indexes: RangeInclusive<u64>, term: u64) -> Vec<Entry> {
         indexes
@@ -139,7 +139,7 @@ mod tests {
         let mut lookup = EntryLookup::new(disk.clone(), dir);
         assert_eq!(lookup.read(&(1..=20), 1).unwrap(), entries(1..=20, 1));
         for first in (21..=91).step_by(5) {
-            purge_unneeded(&*disk, dir, ".wal", 1, Some(first)).unwrap();
+            purge(&*disk, dir, ".wal", 1, Some(first), &|| false).unwrap();
             for indexes in [first..=first + 9, first..=first + 4] {
                 assert_eq!(lookup.read(&indexes, 2).unwrap(), entries(indexes, 2));
             }

@@ -17,23 +17,10 @@ const MAX_PACED_SEGMENTS: usize = 32;
 /// is 0, nothing is removed.
 ///
 /// Purging stops at the first segment (`.wal`) that an open WAL has locked, so newer segments are kept too.
-pub fn purge(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize) -> Result<Vec<PathBuf>, Error> {
-    purge_unneeded(disk, dir, suffix, keep, None)
-}
-
-/// Like [`purge`], but also keeps the segments with the entries from index `needed` on.
-pub fn purge_unneeded(
-    disk: &dyn Disk,
-    dir: &Path,
-    suffix: &str,
-    keep: usize,
-    needed: Option<u64>,
-) -> Result<Vec<PathBuf>, Error> {
-    purge_paced_until(disk, dir, suffix, keep, needed, &|| false)
-}
-
-/// Like [`purge_unneeded`], but removes files without pauses and fsyncs while `is_urgent` returns true.
-pub fn purge_paced_until(
+///
+/// The segments with the entries from index `needed` on are kept. While `is_urgent` returns true, files are removed
+/// without pauses and fsyncs.
+pub fn purge(
     disk: &dyn Disk,
     dir: &Path,
     suffix: &str,
@@ -104,7 +91,7 @@ mod tests {
         };
         let files: Vec<_> = (0..MAX_PACED_SEGMENTS + 3).map(create).collect();
 
-        assert_eq!(purge(&disk, dir, ".wal", 1).unwrap().len(), MAX_PACED_SEGMENTS + 2);
+        assert_eq!(purge(&disk, dir, ".wal", 1, None, &|| false).unwrap().len(), MAX_PACED_SEGMENTS + 2);
         assert_eq!(files.iter().filter(|file| file.is_empty().unwrap()).count(), MAX_PACED_SEGMENTS);
     }
 
@@ -121,7 +108,7 @@ mod tests {
             }
 
             let urgent_at = disk.operations() + paced_operations;
-            let removed = purge_paced_until(&disk, dir, ".wal", 1, None, &|| disk.operations() >= urgent_at);
+            let removed = purge(&disk, dir, ".wal", 1, None, &|| disk.operations() >= urgent_at);
             assert_eq!(removed.unwrap().len(), 3);
             assert!((urgent_at..=urgent_at + 3).contains(&disk.operations()), "{paced_operations}");
         }

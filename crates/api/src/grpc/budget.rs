@@ -269,12 +269,6 @@ impl Budget {
 
     /// Takes a permit for watch events. If there is none, the watch hub asks again later.
     #[doc(hidden)]
-    pub fn admit_events(self: &Arc<Self>, bytes: usize) -> Option<mvcc::watch::Charge> {
-        self.admit_events_for(Reader::Prompt, bytes)
-    }
-
-    /// Like [`Budget::admit_events`], for any kind of client.
-    #[doc(hidden)]
     pub fn admit_events_for(self: &Arc<Self>, reader: Reader, bytes: usize) -> Option<mvcc::watch::Charge> {
         let transfer = match reader {
             Reader::Prompt => Transfer::Events,

@@ -94,13 +94,7 @@ impl Outgoing {
 }
 
 impl HubWorker {
-    /// Queues a large batch only if `admit` returns a charge for its size.
-    #[doc(hidden)]
-    pub fn charge_batches(&mut self, admit: impl Fn(usize) -> Option<Charge> + Send + Sync + 'static) {
-        self.charge_batches_by_reader(move |_, bytes| admit(bytes));
-    }
-
-    /// Like [`HubWorker::charge_batches`], and also tells `admit` what kind of client gets the batch.
+    /// Queues a large batch only if `admit` returns a charge for its kind of client and its size.
     #[doc(hidden)]
     pub fn charge_batches_by_reader(
         &mut self,
@@ -160,7 +154,7 @@ mod tests {
         let (hub, mut worker) = Hub::new(store_with_history(), Options::default());
         let only_charge = Arc::new(());
         worker.limit_catch_up(1);
-        worker.charge_batches(move |_| {
+        worker.charge_batches_by_reader(move |_, _| {
             (Arc::strong_count(&only_charge) == 1).then(|| Box::new(only_charge.clone()) as Charge)
         });
         let stream = hub.stream(|| ());

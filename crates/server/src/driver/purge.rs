@@ -229,7 +229,7 @@ fn remove_old(
     if keep == 0 {
         return;
     }
-    match wal::purge_paced_until(disk, dir, suffix, keep, needed, is_urgent) {
+    match wal::purge(disk, dir, suffix, keep, needed, is_urgent) {
         Ok(removed) => {
             for path in removed {
                 log::info!("purged", "path" => path.display().to_string());

@@ -255,7 +255,7 @@ impl Node {
                 let obsolete_below = std::mem::take(&mut running.obsolete_below);
                 wal::snap::remove_db_files_below(&self.disk, &Self::snap_dir(), obsolete_below)?;
                 self.purge_wal(running, ctx)?;
-                wal::purge(&self.disk, &Self::snap_dir(), ".snap", 2)?;
+                wal::purge(&self.disk, &Self::snap_dir(), ".snap", 2, None, &|| false)?;
                 Ok(())
             }
             Action::Health => self.check_health(running, ctx),

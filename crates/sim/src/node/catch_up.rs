@@ -60,7 +60,7 @@ impl Node {
     /// Purges the WAL, and checks that no entry is removed that a follower is known to need.
     pub(super) fn purge_wal(&self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         let status = running.member.catch_up();
-        if wal::purge_unneeded(&self.disk, &Self::wal_dir(), ".wal", 2, status.needed_from)?.is_empty() {
+        if wal::purge(&self.disk, &Self::wal_dir(), ".wal", 2, status.needed_from, &|| false)?.is_empty() {
             return Ok(());
         }
 

@@ -129,20 +129,12 @@ fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 impl Tracer {
-    /// Starts the exporter. Returns `None` if tracing is disabled.
+    /// Starts the exporter, with the settings from environment variables too. Returns `None` if tracing is disabled.
+    /// If the TLS files of those settings cannot be loaded, it logs a warning and returns `None`.
     ///
     /// # Errors
     /// Fails if the exporter thread cannot be started.
-    pub fn start(config: &Tracing) -> std::io::Result<Option<Self>> {
-        Self::start_in(config, Environment::default())
-    }
-
-    /// Like [`Tracer::start`], but also applies the settings from environment variables. If their TLS files cannot be
-    /// loaded, it logs a warning and returns `None`.
-    ///
-    /// # Errors
-    /// Fails if the exporter thread cannot be started.
-    pub fn start_in(config: &Tracing, environment: Environment) -> std::io::Result<Option<Self>> {
+    pub fn start(config: &Tracing, environment: Environment) -> std::io::Result<Option<Self>> {
         if !config.enabled {
             return Ok(None);
         }

@@ -165,7 +165,7 @@ fn broken_snapshot_files_are_put_aside() {
         snap::remove_db_files_below(&*disk, dir, 0x100).unwrap(),
         [dir.join("00000000000000ff.snap.db")]
     );
-    assert_eq!(wal::purge(&*disk, dir, ".snap", 1).unwrap(), [dir.join(names[0])]);
+    assert_eq!(wal::purge(&*disk, dir, ".snap", 1, None, &|| false).unwrap(), [dir.join(names[0])]);
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn other_files_survive_creation_and_purges() {
     }
 
     create(&dir).start_segment().unwrap();
-    assert_eq!(wal::purge(&RealDisk, &dir, ".wal", 1).unwrap().len(), 1);
+    assert_eq!(wal::purge(&RealDisk, &dir, ".wal", 1, None, &|| false).unwrap().len(), 1);
     assert!(others.iter().all(|path| path.exists()));
 }
 

@@ -96,7 +96,7 @@ fn appends_cuts_and_purges_during_a_scrub_raise_no_alarm() {
             append(&mut log, last + 1..=last + 3, 1, last);
             last += 3;
             log.release_to(last);
-            wal::purge(&disk, Path::new(DIR), ".wal", 3).unwrap();
+            wal::purge(&disk, Path::new(DIR), ".wal", 3, None, &|| false).unwrap();
         });
         assert_eq!(damaged, Vec::<PathBuf>::new());
     }
@@ -118,7 +118,7 @@ fn a_segment_that_a_purge_truncates_during_a_scrub_raises_no_alarm() {
     let oldest = disk.open(&segment_paths(&disk)[0], OpenMode::Read).unwrap();
     let mut scrubber = log.scrubber();
     assert!(!scrubber.step(1000).unwrap());
-    wal::purge(&disk, Path::new(DIR), ".wal", 2).unwrap();
+    wal::purge(&disk, Path::new(DIR), ".wal", 2, None, &|| false).unwrap();
 
     assert_eq!(oldest.len().unwrap(), 0);
     assert_eq!(scrub(&mut scrubber, || {}), Vec::<PathBuf>::new());
@@ -171,7 +171,7 @@ fn committed_entries_need_the_segment_of_their_start() {
     let (disk, mut log) = create();
     append(&mut log, 1..=14, 2, 14);
     log.release_to(14);
-    wal::purge(&disk, Path::new(DIR), ".wal", 2).unwrap();
+    wal::purge(&disk, Path::new(DIR), ".wal", 2, None, &|| false).unwrap();
     assert_eq!(read(&disk, at(2, 2), at(14, 2)).unwrap_err(), "the WAL no longer reaches back to index 2");
     assert_eq!(read(&disk, at(10, 2), at(14, 2)).unwrap().len(), 4);
 }

@@ -142,16 +142,16 @@ fn segments_are_released_and_purged_from_the_oldest() {
     let dir = Path::new(DIR);
     let names = wal::segments(&*disk, dir).unwrap();
     assert!(names.len() > 4, "{names:?}");
-    assert!(wal::purge(&*disk, dir, ".wal", 1).unwrap().is_empty(), "all are locked");
+    assert!(wal::purge(&*disk, dir, ".wal", 1, None, &|| false).unwrap().is_empty(), "all are locked");
     // A snapshot at 10 needs the segment that holds entry 11.
     log.release_to(10);
     let needed = names.iter().rposition(|name| name.first_index < 10).unwrap();
-    let removed = wal::purge(&*disk, dir, ".wal", 1).unwrap();
+    let removed = wal::purge(&*disk, dir, ".wal", 1, None, &|| false).unwrap();
     assert_eq!(removed.len(), needed);
     assert_eq!(wal::segments(&*disk, dir).unwrap(), names[needed..]);
-    assert!(wal::purge(&*disk, dir, ".wal", 0).unwrap().is_empty(), "0 keeps all");
+    assert!(wal::purge(&*disk, dir, ".wal", 0, None, &|| false).unwrap().is_empty(), "0 keeps all");
     log.release_to(1000);
-    assert_eq!(wal::purge(&*disk, dir, ".wal", 2).unwrap().len(), names.len() - needed - 2);
+    assert_eq!(wal::purge(&*disk, dir, ".wal", 2, None, &|| false).unwrap().len(), names.len() - needed - 2);
     drop(log);
     let (_, replayed) = Wal::open(disk.clone(), dir, LogPosition { index: 19, term: 1 }, SMALL).unwrap();
     assert_eq!(replayed.entries.len(), 1);
@@ -162,7 +162,7 @@ fn segments_are_released_and_purged_from_the_oldest() {
 #[test]
 fn a_received_snapshot_releases_no_segment_until_it_is_committed() {
     let (disk, mut log) = long_log();
-    let purged = || wal::purge(&*disk, Path::new(DIR), ".wal", 1).unwrap().len();
+    let purged = || wal::purge(&*disk, Path::new(DIR), ".wal", 1, None, &|| false).unwrap().len();
 
     log.save_snapshot(&mark(100, 1)).unwrap();
     log.release_to(100);

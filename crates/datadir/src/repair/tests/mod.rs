@@ -206,7 +206,11 @@ impl Member {
     }
 
     fn purge(&self, kept: usize) {
-        assert!(!wal::purge(&self.disk, Path::new("d/member/wal"), ".wal", kept).unwrap().is_empty());
+        assert!(
+            !wal::purge(&self.disk, Path::new("d/member/wal"), ".wal", kept, None, &|| false)
+                .unwrap()
+                .is_empty()
+        );
     }
 
     /// Returns the applied index, and a hash of all buckets.
