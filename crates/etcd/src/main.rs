@@ -27,7 +27,7 @@ use std::sync::mpsc;
 use etcd::proxies;
 use server::config::startup::{self, DataDirError, DirKind};
 use server::config::{self, Config, Failure, Loaded, Outcome};
-use server::embed::{self, RunError, Serving, Standby};
+use server::embed::{self, Hooks, RunError, Serving, Standby};
 use server::start::failure::{FailedStart, INVALID_SETTINGS};
 use server::start::{damage, ending};
 use server::{log, systemd};
@@ -286,8 +286,15 @@ fn start(
         // The receiver is gone only if the process is already exiting.
         let _ = events.send(Event::Ended(end));
     };
-    // Once the member has answered a client, a signal must stop it gracefully.
-    match embed::start_from(config, standby, || signals.member_serves(), ended) {
+    let hooks = Hooks {
+        // Once the member has answered a client, a signal must stop it gracefully.
+        before_serving: Box::new(|| signals.member_serves()),
+        ended: Box::new(ended),
+        standby,
+        cancellation: None,
+    };
+
+    match embed::start(config, hooks) {
         Ok(member) => {
             member.on_repair_prepared(move || drop(repaired.send(Event::RepairPrepared)));
             let greeting = greeting::line(member.config(), member.client_urls());

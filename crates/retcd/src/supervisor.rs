@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use server::embed::{Serving, start_cancellable};
+use server::embed::{self, Hooks, Serving};
 use server::start::Cancellation;
 use tokio::sync::{oneshot, watch};
 
@@ -158,9 +158,15 @@ impl Task {
         let stop = move |reason| _ = messages.send(Message::Stop { reason, drain_timeout });
         let stop_for_repair = stop.clone();
 
-        let member = start_cancellable(&self.config, &self.cancellation, move |text| {
-            stop(if text == REMOVED { StopReason::Removed } else { StopReason::Failed(text) });
-        })?;
+        let ended =
+            move |text| stop(if text == REMOVED { StopReason::Removed } else { StopReason::Failed(text) });
+        let hooks = Hooks {
+            ended: Box::new(ended),
+            cancellation: Some(self.cancellation.clone()),
+            ..Hooks::default()
+        };
+
+        let member = embed::start(&self.config, hooks).map_err(|failure| *failure.error)?;
         member.on_repair_prepared(move || stop_for_repair(StopReason::RepairPrepared));
         Ok(member)
     }

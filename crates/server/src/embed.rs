@@ -1,7 +1,7 @@
-//! Runs a member inside a program, like etcd's Go package `embed`. The `etcd` binary uses this module too.
+//! Runs a member inside a program, like etcd's Go package `embed`. The `etcd` binary and the crate `retcd` use it.
 //!
 //! [`start`] takes a [`Config`] and returns once the member serves clients. The returned handle reports the member's
-//! addresses and stops it; see `examples/embed.rs`. All members in a process share one server log, which is JSON on
+//! addresses and stops it. All members in a process share one server log, which is JSON on
 //! standard error unless [`log::configure`] was called.
 //!
 //! **Source**: etcd `server/embed/etcd.go`, `server/etcdmain/etcd.go`.
@@ -10,7 +10,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use datadir::admission::Overrides;
 use env::Disk;
 use env::real::{RealClock, RealDisk};
 use env::slow::{SYNC_DELAY_FILE, SlowDisk};
@@ -26,10 +25,9 @@ use crate::otlp::{self, Tracer};
 use crate::security::Security;
 use crate::start::failure::FailedStart;
 use crate::start::{self, Cancellation, Options, Running, StartError, warnings};
-use crate::tls_check::{self, TlsCheck};
+use crate::tls_check;
 
 pub use crate::driver::fatal::REMOVED;
-#[doc(hidden)]
 pub use crate::listeners::Standby;
 pub use crate::start::run_error::{RunError, TOKEN_USED};
 
@@ -45,92 +43,42 @@ pub struct Serving {
     runtime: tokio::runtime::Runtime,
 }
 
-/// Starts a member and returns once it serves clients. If the member has to stop later, `ended` is called with the
-/// reason: [`REMOVED`] or a failure. Call [`Serving::stop`] then to stop its threads; that call blocks while the disk
-/// is stalled.
-///
-/// If no data directory is configured, its name is derived from the member's name. For a listen port of 0 the operating
-/// system chooses a port (see [`Serving::client_urls`]).
-///
-/// This function blocks, so it must not be called in async code. The members of a new cluster wait for each other, so
-/// start each one on its own thread.
+/// How a program takes part in the start and the end of its member.
+pub struct Hooks<'a> {
+    /// Called once the member has joined its cluster, just before it serves clients. The listeners of
+    /// `--listen-metrics-urls` answer earlier. The start can fail before this call, or after it.
+    pub before_serving: Box<dyn FnOnce() + 'a>,
+    /// Called if the member has to stop after its start, with [`REMOVED`] or a failure. Call [`Serving::stop`] then.
+    pub ended: Box<dyn FnOnce(String) + Send>,
+    /// The ports to take over from [`Serving::stop_for_repair`].
+    pub standby: Standby,
+    /// Lets another thread cancel the start.
+    pub cancellation: Option<Cancellation>,
+}
+
+impl Default for Hooks<'_> {
+    fn default() -> Self {
+        Self {
+            before_serving: Box::new(|| {}),
+            ended: Box::new(drop),
+            standby: Standby::default(),
+            cancellation: None,
+        }
+    }
+}
+
+/// Starts a member and returns once it serves clients. This blocks, so it must not be called in async code.
 ///
 /// # Errors
 /// The member failed to start, or had to stop before it served clients.
-pub fn start(config: &Config, ended: impl FnOnce(String) + Send + 'static) -> Result<Serving, RunError> {
-    start_with_hook(config, || {}, ended)
-}
-
-/// Like [`start`], but calls `before_serving` once the member has joined its cluster, just before it serves clients.
-/// Use the hook for anything that must be ready before the first answer to a client, such as signal handling.
-///
-/// The listeners of `--listen-metrics-urls` answer earlier. The start can fail before the hook is called, or after it.
-///
-/// # Errors
-/// The member failed to start, or had to stop before it served clients.
-pub fn start_with_hook(
-    config: &Config,
-    before_serving: impl FnOnce(),
-    ended: impl FnOnce(String) + Send + 'static,
-) -> Result<Serving, RunError> {
-    start_from(config, Standby::default(), before_serving, ended).map_err(FailedStart::into_error)
-}
-
-/// Like [`start_with_hook`], but takes over the ports of `standby`, and gives a failure its reason code.
-#[doc(hidden)]
-pub fn start_from(
-    config: &Config,
-    standby: Standby,
-    before_serving: impl FnOnce(),
-    ended: impl FnOnce(String) + Send + 'static,
-) -> Result<Serving, FailedStart> {
-    launch(&prepare(config)?, &Cancellation::default(), standby, before_serving, ended)
-}
-
-/// Like [`start`], but another thread can cancel it.
-#[doc(hidden)]
-pub fn start_cancellable(
-    config: &Config,
-    cancellation: &Cancellation,
-    ended: impl FnOnce(String) + Send + 'static,
-) -> Result<Serving, RunError> {
-    let config = prepare(config)?;
-    cancellation.await_unlocked(&config.backend_path())?;
-    launch(&config, cancellation, Standby::default(), || {}, ended).map_err(FailedStart::into_error)
-}
-
-/// Validates the configuration and the data directory. Returns the configuration with the directory's name filled in.
-pub(crate) fn prepare(config: &Config) -> Result<Config, RunError> {
-    config.validate().map_err(|failure| match failure {
-        Failure::Rule(rule) => RunError::Settings(rule),
-        other => RunError::Fatal(other.to_string()),
-    })?;
-
-    let mut config = config.clone();
-    if let Some(notice) = startup::resolve_data_dir(&mut config) {
-        notice.write();
+pub fn start(config: &Config, hooks: Hooks<'_>) -> Result<Serving, FailedStart> {
+    let Hooks { before_serving, ended, mut standby, cancellation } = hooks;
+    let config = &prepare(config)?;
+    if let Some(cancellation) = &cancellation {
+        cancellation.await_unlocked(&config.backend_path())?;
     }
-    startup::check_directory_names(&config)?;
-    let (kind, notices) = startup::identify_data_dir(&config.data_dir)?;
-    for notice in &notices {
-        notice.write();
-    }
-    let message = match kind {
-        DirKind::Empty => "Initialize and start etcd server",
-        DirKind::Member => "server has already been initialized",
-        DirKind::Proxy => return Err(RunError::ProxyData),
-    };
-    log::info!(message, "data-dir" => &config.data_dir, "dir-type" => kind.name());
-    Ok(config)
-}
+    let cancellation = &cancellation.unwrap_or_default();
 
-fn launch(
-    config: &Config,
-    cancellation: &Cancellation,
-    mut standby: Standby,
-    before_serving: impl FnOnce(),
-    ended: impl FnOnce(String) + Send + 'static,
-) -> Result<Serving, FailedStart> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -156,17 +104,11 @@ fn launch(
     let addresses = listeners.addresses(config);
     let (peers, socket_files) = (listeners.take_peer(&peer_security), listeners.take_files());
     let (disk, clock) = (disk(), Arc::new(RealClock::default()));
-    let extra = start::ExtraOptions {
-        is_compat_chosen: config.is_given("compat-version"),
-        has_fixed_peer_port: config.listen_peer_urls.iter().any(|url| url.port() != "0"),
-        overrides: Overrides(config.override_refusal.clone()),
-    };
     let mut options = Options::new(config)?;
     // The repair has verified this member's data. One peer with wrong data must not keep it from coming back.
     options.initial_corrupt_check &= !standby.follows_repair();
-    let running = start::start_with(disk, clock, &options, peers, Some(peer_security), extra, cancellation)?;
-    running.node.parts().config.get_or_init(|| config.clone());
-    start_tls_checks(config, &options, &running);
+    let running = start::start(disk, clock, config, &options, peers, peer_security, cancellation)?;
+    start_tls_checks(config, &running);
     crate::node::state_dump::register(&running.node);
 
     runtime.block_on(standby.leave_metrics_ports());
@@ -195,14 +137,38 @@ fn launch(
     Ok(Serving { config, addresses, running, listeners, socket_files, spares, tracer, runtime })
 }
 
-fn start_tls_checks(config: &Config, options: &Options, running: &Running) {
+/// Validates the configuration and the data directory. Returns the configuration with the directory's name filled in.
+pub(crate) fn prepare(config: &Config) -> Result<Config, RunError> {
+    config.validate().map_err(|failure| match failure {
+        Failure::Rule(rule) => RunError::Settings(rule),
+        other => RunError::Fatal(other.to_string()),
+    })?;
+
+    let mut config = config.clone();
+    if let Some(notice) = startup::resolve_data_dir(&mut config) {
+        notice.write();
+    }
+    startup::check_directory_names(&config)?;
+    let (kind, notices) = startup::identify_data_dir(&config.data_dir)?;
+    for notice in &notices {
+        notice.write();
+    }
+    let message = match kind {
+        DirKind::Empty => "Initialize and start etcd server",
+        DirKind::Member => "server has already been initialized",
+        DirKind::Proxy => return Err(RunError::ProxyData),
+    };
+    log::info!(message, "data-dir" => &config.data_dir, "dir-type" => kind.name());
+    Ok(config)
+}
+
+fn start_tls_checks(config: &Config, running: &Running) {
     let node = running.node.clone();
     if let Some(own) = node.shared().cluster().member(node.id()) {
         tls_check::scheme::warn(config, own);
     }
 
-    let check = Arc::new(TlsCheck::new(config, |security| start::peer_dialer(options, Some(security))));
-    node.parts().tls_check.get_or_init(|| check.clone());
+    let check = node.parts().tls_check.clone();
     running.workers.spawn_on(0, move || certificate_expiry::export(node, check));
 }
 
@@ -383,7 +349,7 @@ impl Serving {
         self.stop_after(drain_timeout, &Cancellation::default());
     }
 
-    /// Like [`Serving::stop`], but keeps answering liveness probes until [`start_from`] has started the member again.
+    /// Like [`Serving::stop`], but keeps answering liveness probes until [`start`] has started the member again.
     #[doc(hidden)]
     pub fn stop_for_repair(mut self) -> Standby {
         let standby = Standby::start(&self.config, std::mem::take(&mut self.spares));
@@ -467,7 +433,8 @@ mod tests {
             client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
             assert_eq!(client.read(&mut status).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
         };
-        let member = start_with_hook(&config, send_request, drop).unwrap();
+        let hooks = Hooks { before_serving: Box::new(send_request), ..Hooks::default() };
+        let member = start(&config, hooks).unwrap();
         let mut client = waiting.expect("the hook was not called");
         client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         client.read_exact(&mut status).unwrap();
@@ -489,7 +456,7 @@ mod tests {
         };
         let runtime = tokio::runtime::Runtime::new().unwrap();
         for known in 0..2 {
-            let member = start(&config, drop).unwrap();
+            let member = start(&config, Hooks::default()).unwrap();
             let found = runtime.block_on(async {
                 let client = Client::connect(Options::new([member.client_urls()[0].as_str()])).await?;
                 let found = client.get("key").await?;
@@ -505,6 +472,7 @@ mod tests {
     #[test]
     fn settings_that_do_not_hold_together_are_refused() {
         let config = Config { heartbeat_interval_millis: 0, ..Config::default() };
-        assert!(matches!(start(&config, drop), Err(RunError::Settings(RuleError::HeartbeatZero))));
+        let started = start(&config, Hooks::default()).map_err(|failure| *failure.error);
+        assert!(matches!(started, Err(RunError::Settings(RuleError::HeartbeatZero))));
     }
 }

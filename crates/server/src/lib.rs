@@ -11,14 +11,11 @@
 //! | [`driver`] | The threads, the queues between them, and the facts that they publish |
 
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
 
 pub mod background;
-pub mod backup;
-pub mod bootstrap;
 mod cancellation;
 pub mod driver;
-pub mod eager_purge;
+#[warn(missing_docs)]
 pub mod embed;
 mod joining;
 mod lane_index;
@@ -43,6 +40,7 @@ mod tls_settings;
 pub use api::listen;
 pub use background::{compactor, space, versions};
 pub use config;
+pub use datadir::{bootstrap, eager_purge};
 pub use driver::{Fatal, lanes, mailbox, reads};
 pub use joining::{discovery, restored};
 pub use panics::abort_on_panic;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::bootstrap;
 use crate::config::gates::FeatureGates;
 use crate::memory::Shares;
-use crate::{backup, bootstrap};
 
 /// The runtime options of a member.
 #[derive(Clone, Debug)]
@@ -87,18 +87,8 @@ pub struct Options {
     pub compact_hash_check_interval: Option<Duration>,
     /// How often the leader checks whether a downgrade is complete, if at all.
     pub downgrade_check_interval: Option<Duration>,
-    /// Continuous backup to an archive that the embedding program has opened. It takes precedence over `backup_settings`.
-    pub backup: Option<backup::Options>,
-    /// The settings of continuous backup from the configuration. The member opens the archive itself, in the
-    /// background.
-    pub backup_settings: Option<backup::Settings>,
-}
-
-impl Options {
-    /// Returns the settings of continuous backup, if it is configured.
-    pub(crate) fn archive(&self) -> Option<backup::Settings> {
-        self.backup.clone().map(Into::into).or_else(|| self.backup_settings.clone())
-    }
+    /// The settings of continuous backup, if it is configured. The member opens the archive in the background.
+    pub backup: Option<backup_agent::Settings>,
 }
 
 /// The history that automatic compaction keeps.

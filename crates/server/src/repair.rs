@@ -31,7 +31,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Reaches the peers and the archive over the network. Its methods block, so they must not be called in async code.
 pub(crate) struct RemoteSources {
     client: peer::Client,
-    archive: Option<backup::Settings>,
+    archive: Option<backup_agent::Settings>,
     max_wait: Duration,
     waiting_since: std::cell::OnceCell<Instant>,
     cancellation: Cancellation,
@@ -39,7 +39,7 @@ pub(crate) struct RemoteSources {
 
 impl RemoteSources {
     /// Creates sources that wait up to `max_wait` for a peer to become available.
-    pub fn new(client: &peer::Client, archive: Option<backup::Settings>, max_wait: Duration) -> Self {
+    pub fn new(client: &peer::Client, archive: Option<backup_agent::Settings>, max_wait: Duration) -> Self {
         Self {
             client: client.quiet(),
             archive,

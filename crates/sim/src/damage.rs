@@ -14,11 +14,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use datadir::repair::Marker;
 use env::sim::{Fault, SimDisk, Survival, WriteFault};
 use env::{Disk, OpenMode, Random, SeededRandom};
 use prost::Message;
 use proto::mvccpb::KeyValue;
-use server::repair::Marker;
 use types::{Entry, MemberId};
 
 use crate::context::{Context, Event};

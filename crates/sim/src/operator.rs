@@ -3,9 +3,9 @@
 //! A change is proposed only if it passes the checks that the server runs before proposing one. The operator starts
 //! members that were added, and eventually stops members that were removed.
 
+use datadir::bootstrap::Existing;
 use env::Random;
 use membership::{Cluster, ConfChange, Link, Member};
-use server::bootstrap::Existing;
 use std::sync::Arc;
 use types::MemberId;
 

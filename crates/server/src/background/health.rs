@@ -216,7 +216,7 @@ async fn prepare(
 
 /// A start reads the certificates and keys again. A running member does not need those files, so they may be gone.
 async fn check_key_files(node: &Node) -> Result<(), String> {
-    let Some(config) = node.parts().config.get().cloned() else { return Ok(()) };
+    let config = node.parts().config.clone();
     let check = move || {
         Security::new(&config).and_then(|security| security.of_peers()).map_err(|error| error.to_string())?;
         let ttl = Duration::from_secs(config.auth_token_ttl_seconds);
@@ -344,7 +344,7 @@ async fn with_repair<T: Send + 'static>(
     let (common, client, settings) = (&node.parts().common, node.parts().client.clone(), settings.clone());
     let (disk, clock, (answer, answered)) = (common.disk.clone(), common.clock.clone(), oneshot::channel());
     let run = move || {
-        let sources = RemoteSources::new(&client, settings.archive(), Duration::ZERO);
+        let sources = RemoteSources::new(&client, settings.backup.clone(), Duration::ZERO);
         let (options, integrity) = (&settings.bootstrap, settings.integrity);
         let repair = Repair { disk: &disk, clock: &*clock, options, integrity, sources: &sources };
         // The member may have stopped.

@@ -27,13 +27,13 @@ use super::task_event::TaskEvent;
 use super::threads::Threads;
 use super::watching::Watching;
 use super::{Common, Input};
-use crate::backup::Tap;
 use crate::bootstrap;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::observe::changes;
 use crate::observe::slow::AppliedEntry;
 use crate::options::Options;
+use backup_agent::Tap;
 
 /// Work for the apply thread.
 pub enum ApplyWork {

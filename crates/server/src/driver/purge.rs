@@ -20,9 +20,11 @@ use super::archive_hold::{self, ArchiveHold, Hold};
 use super::progress::Progress;
 use super::threads::Threads;
 use super::wal_budget::WalBudget;
-use crate::backup::ArchivedIndex;
 use crate::log;
 use crate::options::Options;
+
+/// See [`backup_agent::Agent::archived_index`].
+pub(crate) type ArchivedIndex = Box<dyn Fn() -> u64 + Send>;
 
 /// The interval between two purges.
 pub const INTERVAL: Duration = Duration::from_secs(30);
@@ -62,7 +64,7 @@ impl ObsoleteDatabases {
 pub(crate) fn before_start(disk: &Arc<dyn Disk>, options: &Options) {
     let setup = &options.bootstrap;
     let db = setup.snap_dir().join("db");
-    let exceeds_budget = options.archive().is_some() && {
+    let exceeds_budget = options.backup.is_some() && {
         let budget = WalBudget::new(setup).known_bytes(db.metadata().map_or(0, |file| file.len()));
         match (archive_hold::segments(&**disk, &setup.wal_dir(), options.max_wals), budget) {
             (Ok(segments), Some(budget)) => {

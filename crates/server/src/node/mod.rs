@@ -40,6 +40,7 @@ use tokio::sync::{Notify, watch};
 use types::{ClusterId, CompatVersion, MemberId, RequestId};
 
 use crate::bootstrap::Parts;
+use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::driver::inbox::Inbox;
 use crate::driver::progress::Progress;
@@ -47,6 +48,7 @@ use crate::driver::{Common, Input};
 use crate::metrics::Metrics;
 use crate::observe::slow;
 use crate::options::Options;
+use crate::tls_check::TlsCheck;
 use etcd_pace::revocations::RevocationPace;
 use etcd_pace::writes::WritePace;
 use lanes::{Answer, Lanes, Timeouts, Unanswered};
@@ -96,10 +98,9 @@ pub(crate) struct Inner {
     /// The `member` subdirectory of the data directory.
     pub member_dir: PathBuf,
     pub started: jiff::Timestamp,
-    /// The configuration, unless the member was started from [`Options`] alone.
-    pub config: std::sync::OnceLock<crate::config::Config>,
-    /// Set together with `config`.
-    pub(crate) tls_check: std::sync::OnceLock<Arc<crate::tls_check::TlsCheck>>,
+    /// The configuration with which the member has started.
+    pub config: Config,
+    pub tls_check: Arc<TlsCheck>,
     /// Whether the next start would be refused with `unknown-members`. Written by `joining::next_start`.
     pub has_unknown_members: AtomicBool,
     /// Written by [`report::watch_disk`].
@@ -150,8 +151,8 @@ pub(crate) struct Extras {
     pub hub: Hub,
     pub compacted: watch::Receiver<i64>,
     pub backups: Option<Backups>,
-    /// Whether the user has set the emulated release.
-    pub is_compat_chosen: bool,
+    pub config: Config,
+    pub tls_check: Arc<TlsCheck>,
 }
 
 /// Why a request failed.
@@ -276,7 +277,8 @@ impl Node {
         peers: &Peers,
         extras: Extras,
     ) -> Self {
-        let Extras { hub, compacted, backups, is_compat_chosen } = extras;
+        let Extras { hub, compacted, backups, config, tls_check } = extras;
+        let is_compat_chosen = config.is_given("compat-version");
         let setup = &options.bootstrap;
         let api = api::member::Config {
             cluster_id: parts.cluster_id,
@@ -316,9 +318,9 @@ impl Node {
             backend: parts.backend.clone(),
             member_dir: setup.member_dir(),
             started: jiff::Timestamp::now(),
-            config: Default::default(),
+            config,
             has_unknown_members: false.into(),
-            tls_check: std::sync::OnceLock::new(),
+            tls_check,
             disk_state: Mutex::default(),
             is_repairing: false.into(),
             repair_prepared: Notify::new(),

@@ -36,7 +36,7 @@ pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
 
     // A TLS problem is no `restart_obstacle`: the Kubernetes operator would take that for damaged data, and would not
     // restart the member with corrected files.
-    let tls = if with_rollback { Box::pin(check_tls(node)).await } else { None };
+    let tls = if with_rollback { Some(Box::pin(check_tls(node)).await) } else { None };
     health.has_unusable_config |= tls.as_ref().is_some_and(|tls| !tls.problems.is_empty());
 
     let raft = node.raft();
@@ -72,7 +72,7 @@ pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
     }
 }
 
-async fn check_tls(node: &Node) -> Option<Tls> {
+async fn check_tls(node: &Node) -> Tls {
     let cluster = node.shared().cluster();
     let others = || cluster.members().filter(|member| member.id != node.id());
     let own = cluster.member(node.id()).filter(|_| others().next().is_some());
@@ -83,7 +83,7 @@ async fn check_tls(node: &Node) -> Option<Tls> {
     let peers = others().filter(|peer| !has_leader || node.parts().transport.active_since(peer.id).is_some());
     let peers = peers.cloned().collect();
 
-    Some(node.parts().tls_check.get()?.clone().run(own_urls, peers).await)
+    node.parts().tls_check.clone().run(own_urls, peers).await
 }
 
 /// Waits until the applied entries are durable, so that a stall shows with its first write. Returns how long it has
@@ -152,7 +152,7 @@ pub(crate) fn has_other_voters(node: &Node) -> bool {
 /// Reads the configuration again. If the member must not start with it, that is also recorded in `health`.
 async fn describe_rollback(node: &Node, health: &mut Health) -> Option<Rollback> {
     let release = rollback_release(node)?;
-    let config = node.parts().config.get()?.clone();
+    let config = node.parts().config.clone();
     let reading =
         spawn_blocking(move || (rollback::current_changes(&config, release), forces_next_start(&config)));
     let Ok(Ok((mut changes, is_forced))) = timeout(CONFIG_TIMEOUT, reading).await else {

@@ -79,7 +79,7 @@ pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) 
             report.skips_corruption_check,
             "The initial corruption check, because its hashes would block the peers' writes.",
         ),
-        (options.backup_settings.is_some(), "Access to the archive at --backup-url."),
+        (options.backup.is_some(), "Access to the archive at --backup-url."),
         (config.memory_mlock, "Whether the limit on locked memory allows --memory-mlock."),
         (true, "The memory limit and the sandbox of the service or container."),
         (true, "Whether it is safe to stop this member now: run `etcdctl migration status`."),

@@ -28,6 +28,7 @@ use scratch::{Space, member_copy};
 
 use crate::bootstrap::{self, Parts};
 use crate::config::{Config, Notice};
+use crate::memory::Shares;
 use crate::repair::NoSources;
 use crate::security::Security;
 use crate::start::{Options, warnings};
@@ -96,15 +97,20 @@ fn load_copy(options: &Options, space: &Space) -> Result<Parts, Stop> {
     // A member with damaged files should be replaced before a migration, even if retcd could repair them.
     let mut integrity = options.integrity;
     integrity.self_repair = false;
-    let settings =
-        bootstrap::Settings { options: &copy, integrity, sources: &NoSources, memory: options.memory };
+    let settings = bootstrap::Settings {
+        options: &copy,
+        integrity,
+        sources: &NoSources,
+        memory: options.memory.map(Shares::raft),
+        cores: api::cores::usable(),
+    };
     let clock: Arc<dyn Clock> = Arc::new(RealClock::default());
 
     let mut attempts = 0;
     loop {
         attempts += 1;
         let loaded = member_copy::copy(&real.snap_dir(), &real.wal_dir(), &copy.data_dir, space)
-            .map(|()| bootstrap::bootstrap_with(Arc::new(RealDisk), &clock, settings, None, Arc::new(|| {})));
+            .map(|()| bootstrap::open(Arc::new(RealDisk), &clock, settings, None, Arc::new(|| {})));
 
         use bootstrap::Error::{BackendBehind, LogBehind, Wal};
         match loaded {

@@ -3,8 +3,8 @@
 //! The advice is a log record of its own, so that the error keeps etcd's text.
 
 use super::StartError;
-use super::bootstrap::Error as BootstrapError;
 use super::run_error::RunError;
+use crate::bootstrap::Error as BootstrapError;
 use crate::config::Config;
 use crate::log;
 

@@ -13,8 +13,8 @@ use wal::Damage;
 use wal::format::ScanError;
 
 use super::StartError;
-use super::bootstrap::Error as BootstrapError;
 use super::run_error::RunError;
+use crate::bootstrap::Error as BootstrapError;
 use crate::config::startup::DataDirError;
 use crate::security::SecurityError;
 

@@ -5,17 +5,21 @@ use std::io;
 
 use datadir::admission::Reason;
 
-use super::bootstrap::Error as BootstrapError;
 use super::run_error::RunError;
 use super::{Running, StartError, damage};
+use crate::bootstrap::Error as BootstrapError;
 
+/// The code for settings with which no member can start.
 pub const INVALID_SETTINGS: &str = "invalid-settings";
 const OTHER: &str = "other";
 
-/// Why a member did not start.
+/// Why a member did not start. The code is not a method of [`RunError`], because it can depend on the member's state,
+/// and the variants of that type are part of the Rust API.
 #[derive(Debug)]
 pub struct FailedStart {
+    /// The failure, as `retcd::start` reports it.
     pub error: Box<RunError>,
+    /// The `reason-code`.
     pub code: &'static str,
 }
 
@@ -37,10 +41,6 @@ impl FailedStart {
             None => code(&error),
         };
         Self { error: Box::new(error), code }
-    }
-
-    pub(crate) fn into_error(self) -> RunError {
-        *self.error
     }
 }
 

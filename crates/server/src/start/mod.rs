@@ -40,6 +40,7 @@ use tokio::sync::watch;
 use types::{MemberId, ProxyRules};
 
 use crate::background::corruption::{self, HashRequester};
+use crate::config::Config;
 use crate::driver::apply_thread::{ApplyThread, Machine, Outputs, ServerHooks};
 use crate::driver::backlog::Backlog;
 use crate::driver::catch_up::CatchUpHandle;
@@ -52,10 +53,12 @@ use crate::driver::threads::{Threads, join};
 use crate::driver::{Common, Fatal, Work, purge, scrub};
 use crate::joining::discovery::registry::DiscoveryError;
 use crate::joining::refusals::{ClusterNotLost, DirectoryInUse, StillRunning};
+use crate::memory::Shares;
 use crate::node::{Extras, Node, peers};
 use crate::old_peers::{Guard, OldCluster, Outcome};
 use crate::startup_gate::StartupGate;
-use crate::{background, log};
+use crate::tls_check::TlsCheck;
+use crate::{background, bootstrap, log, repair};
 use bootstrap::Parts;
 use first_start::{ask_cluster, discover};
 use lock_holder::warn_of_holder;
@@ -65,7 +68,6 @@ use shipper::Shipper;
 
 pub use crate::cancellation::Cancellation;
 pub use crate::options::Options;
-pub use crate::{bootstrap, repair};
 
 /// How long a damaged member waits at startup for a peer that can provide a copy of its database.
 const REPAIR_SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -156,40 +158,18 @@ fn refuse(notice: Notice) -> StartError {
 ///
 /// # Errors
 /// The member cannot start.
-pub fn start(
+pub(crate) fn start(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
+    config: &Config,
     options: &Options,
     listeners: Vec<Listener>,
-    security: Option<Arc<dyn peer::net::Security>>,
-) -> Result<Running, StartError> {
-    let extra =
-        ExtraOptions { is_compat_chosen: true, has_fixed_peer_port: true, overrides: Overrides::default() };
-    start_with(disk, clock, options, listeners, security, extra, &Cancellation::default())
-}
-
-/// The settings that the released [`Options`] cannot gain.
-pub(crate) struct ExtraOptions {
-    /// Whether the user has set the emulated release. Only then may the cluster version skip a minor version.
-    pub is_compat_chosen: bool,
-    /// Whether other members can know the address on which this one listens.
-    pub has_fixed_peer_port: bool,
-    pub overrides: Overrides,
-}
-
-/// Like [`start`], with more settings.
-pub(crate) fn start_with(
-    disk: Arc<dyn Disk>,
-    clock: Arc<dyn Clock>,
-    options: &Options,
-    listeners: Vec<Listener>,
-    security: Option<Arc<dyn peer::net::Security>>,
-    extra: ExtraOptions,
+    security: Arc<dyn peer::net::Security>,
     cancellation: &Cancellation,
 ) -> Result<Running, StartError> {
     let mut options = options.clone();
     let setup = &options.bootstrap;
-    let dialer = peer_dialer(&options, security);
+    let dialer = peer_dialer(&options, Some(security));
     let client = Client::new(dialer.clone(), peers::peer_logger());
     let is_restart = wal::exists(&*disk, &setup.wal_dir()).map_err(bootstrap::Error::from)?;
     let lock_wait = Arc::new(|| {
@@ -198,8 +178,10 @@ pub(crate) fn start_with(
     warn_of_holder(&setup.snap_dir().join("db"));
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let settings = Directory::new(setup, extra.overrides);
-    let known_listeners = if extra.has_fixed_peer_port { &listeners[..] } else { &[] };
+    let settings = Directory::new(setup, Overrides(config.override_refusal.clone()));
+    // Other members cannot know a port that the operating system has chosen.
+    let has_fixed_peer_port = config.listen_peer_urls.iter().any(|url| url.port() != "0");
+    let known_listeners = if has_fixed_peer_port { &listeners[..] } else { &[] };
     let (checked, existing, versions) = if is_restart {
         let stored = Stored::open(&disk, setup, lock_wait.clone());
         let versions = runtime.block_on(restart::check_versions(&stored, setup, &client))?;
@@ -218,17 +200,18 @@ pub(crate) fn start_with(
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;
-    let sources =
-        repair::RemoteSources::new(&client, options.archive(), REPAIR_SOURCE_TIMEOUT).until(cancellation);
+    let sources = repair::RemoteSources::new(&client, options.backup.clone(), REPAIR_SOURCE_TIMEOUT)
+        .until(cancellation);
     purge::before_start(&disk, options);
-    let parts = bootstrap::bootstrap_with(
+    let parts = bootstrap::open(
         disk.clone(),
         &clock,
         bootstrap::Settings {
             options: &options.bootstrap,
             integrity: options.integrity,
             sources: &sources,
-            memory: options.memory,
+            memory: options.memory.map(Shares::raft),
+            cores: api::cores::usable(),
         },
         existing.as_ref(),
         lock_wait,
@@ -253,8 +236,8 @@ pub(crate) fn start_with(
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
     let network = Network { dialer, client, listeners, existing, origin };
     let (common, work) = Common::new(disk, clock, parts.member_id);
-    let findings = Findings { versions, directory, is_compat_chosen: extra.is_compat_chosen };
-    assemble((common, work), options, parts, workers, network, findings)
+    let findings = Findings { versions, directory };
+    assemble((common, work), config, options, parts, workers, network, findings)
 }
 
 pub(crate) fn peer_dialer(options: &Options, security: Option<Arc<dyn peer::net::Security>>) -> Dialer {
@@ -303,19 +286,19 @@ pub(crate) fn compare_data(options: &Options, parts: &Parts, client: &Client) ->
 struct Findings {
     versions: Outcome,
     directory: Directory,
-    is_compat_chosen: bool,
 }
 
 /// Moves the parts of a member to their threads and starts them.
 fn assemble(
     (common, work): (Common, Work),
+    config: &Config,
     options: &Options,
     mut parts: Parts,
     workers: Arc<Workers>,
     network: Network,
     findings: Findings,
 ) -> Result<Running, StartError> {
-    let Findings { versions, directory, is_compat_chosen } = findings;
+    let Findings { versions, directory } = findings;
     let setup = &options.bootstrap;
     initialize_state(&common, options, &parts);
     let (ending, ended) = bounded(0);
@@ -331,12 +314,20 @@ fn assemble(
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
     let gate = StartupGate::guarded(!directory.needs_confirmation(), guard);
     let peers = network.open(&common, options, &parts, &workers, &gate, backlog)?;
-    let shipper =
-        options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
+    let shipper = options
+        .backup
+        .clone()
+        .map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let archived_index = shipper.as_ref().map(Shipper::archived_index);
-    let extras =
-        Extras { hub: hub.clone(), compacted: compaction.finished.subscribe(), backups, is_compat_chosen };
+    let tls_check = Arc::new(TlsCheck::new(config, |security| peer_dialer(options, Some(security))));
+    let extras = Extras {
+        hub: hub.clone(),
+        compacted: compaction.finished.subscribe(),
+        backups,
+        config: config.clone(),
+        tls_check,
+    };
     let node = Node::new(&common, options, &parts, &peers, extras);
 
     // The log thread.

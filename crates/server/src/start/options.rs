@@ -9,13 +9,13 @@ use env::real::OsRandom;
 use gotext::GoDuration;
 
 use super::run_error::RunError;
+use crate::bootstrap;
 use crate::config::gates::Gate;
 use crate::config::url::{Url, texts};
 use crate::config::{Config, auth_token};
 use crate::log;
 use crate::memory::{Limit, Shares};
 use crate::options::{Options, Recovery, Retention};
-use crate::{backup, bootstrap};
 
 /// The interval between two checkpoints of a long lease.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -138,8 +138,7 @@ impl Options {
             compact_hash_check_interval: interval(config.compact_hash_check_time)
                 .filter(|_| config.feature_gates.enabled(Gate::CompactHashCheck)),
             downgrade_check_interval: interval(config.downgrade_check_time),
-            backup: None,
-            backup_settings: backup::Settings::parse(&backup_config(config, memory))?,
+            backup: backup_agent::Settings::parse(&backup_config(config, memory))?,
         })
     }
 }

@@ -54,7 +54,7 @@ pub enum RunError {
     Join(#[from] auto_join::Error),
     /// The backup settings are invalid.
     #[error(transparent)]
-    Backup(#[from] crate::backup::SettingsError),
+    Backup(#[from] backup_agent::SettingsError),
     /// The same address is configured for both gRPC and HTTP clients.
     #[error("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}")]
     SameUrl(String),

@@ -7,15 +7,15 @@ use std::sync::atomic::Ordering::Acquire;
 use api::member::Backups;
 use apply::Shared;
 use backup::chunk::Rules;
-use backup_agent::{Agent, Host, MemberSetup};
+use backup_agent::{Agent, Host, MemberSetup, Settings, Tap};
 use env::{Clock, Disk};
 use peer::Transport;
 use telemetry::metrics::Families;
 use tokio::sync::oneshot;
 use types::MemberId;
 
-use crate::backup::{ArchivedIndex, Settings, Tap};
 use crate::bootstrap::{self, Parts};
+use crate::driver::purge::ArchivedIndex;
 use crate::driver::threads::Threads;
 use crate::driver::{Common, Input};
 

@@ -12,7 +12,7 @@ use gotext::GoDuration;
 use mvcc::RangeQuery;
 use server::config::url::Url;
 use server::config::{Backup, Config};
-use server::embed::{RunError, Serving, start};
+use server::embed::{Hooks, RunError, Serving, start};
 
 fn config(dir: &Path, archive: &Path) -> Config {
     let any_port = Url::parse_list("http://127.0.0.1:0").unwrap();
@@ -57,7 +57,7 @@ fn each_revision_of_a_member_comes_back() {
     let config = config(&dir.path().join("data"), &dir.path().join("archive"));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for round in 0..2 {
-        let member = start(&config, drop).unwrap();
+        let member = start(&config, Hooks::default()).unwrap();
         runtime.block_on(async {
             let client = connect(&member).await;
             for number in 0..3 {
@@ -90,7 +90,7 @@ fn settings_that_make_no_sense_are_refused_at_the_start() {
     let with = |change: fn(&mut Backup)| {
         let mut config = config(&dir.path().join("data"), &dir.path().join("archive"));
         change(&mut config.backup);
-        match start(&config, drop) {
+        match start(&config, Hooks::default()).map_err(|failure| *failure.error) {
             Err(error @ RunError::Backup(_)) => error.to_string(),
             Err(error) => panic!("{error}"),
             Ok(_) => panic!("it started"),

@@ -7,7 +7,7 @@ use client::Client;
 use proto::etcdserverpb::{CompactionRequest, MemberAddRequest};
 use server::config::Config;
 use server::config::url::Url;
-use server::embed::{self, Serving};
+use server::embed::{self, Hooks, Serving};
 
 fn peer_url(dir: &Path, name: &str) -> String {
     format!("unix://{}/{name}.socket", dir.display())
@@ -30,7 +30,7 @@ fn start(dir: &Path, names: &[&str], state: &str) -> Serving {
         unsafe_no_fsync: true,
         ..Config::default()
     };
-    embed::start(&config, drop).unwrap()
+    embed::start(&config, Hooks::default()).unwrap()
 }
 
 async fn connect(member: &Serving) -> Client {

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 const MODULES: &[&str] = &[
     // Helpers
     "cancellation",
-    "eager_purge",
     "lane_index",
     "panics",
     "polling",
@@ -15,10 +14,8 @@ const MODULES: &[&str] = &[
     "tls_settings",
     "tls_check",
     "security",
-    "backup",
     "memory",
     "repair",
-    "bootstrap",
     "options",
     // A running member
     "metrics",
@@ -51,7 +48,8 @@ const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// The names that the crate's root re-exports from other crates.
-const OTHER_CRATES: &[&str] = &["config", "error_chain", "listen", "log", "otlp", "profile"];
+const OTHER_CRATES: &[&str] =
+    &["bootstrap", "config", "eager_purge", "error_chain", "listen", "log", "otlp", "profile"];
 
 fn rank(name: &str) -> usize {
     let module = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, module)| module);

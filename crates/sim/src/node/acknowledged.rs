@@ -8,9 +8,9 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use datadir::bootstrap::{self, Integrity};
 use env::sim::{SimDisk, Survival};
 use member::machine::{self, Actions};
-use server::bootstrap::{self, Integrity};
 use types::EntryKind;
 
 use super::health::Peers;
@@ -149,8 +149,9 @@ impl Node {
             integrity: Integrity::default(),
             sources: &peers,
             memory: None,
+            cores: 1,
         };
-        let mut parts = bootstrap::bootstrap_with(disk, &clock, settings, None, Arc::new(|| {}))?;
+        let mut parts = bootstrap::open(disk, &clock, settings, None, Arc::new(|| {}))?;
         parts.backend.stop_waiting_for_wal();
 
         let Actions { durable_index, list } = parts.member.into_machine(self.settings(ctx)).actions();

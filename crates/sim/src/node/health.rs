@@ -6,14 +6,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use datadir::bootstrap::{self, Integrity, Parts};
+use datadir::repair::{CopyError, CopyRequest, Marker, Need, NoSources, Repair, Sources};
 use env::Disk;
 use env::sim::SimDisk;
 use member::health::{self, Cause, PeerHealth, State};
 use member::machine::Event as Input;
 use member::repair::{DatabaseRepair, Facts, Step};
 use proto::etcdserverpb as pb;
-use server::bootstrap::{Integrity, Parts, bootstrap};
-use server::repair::{CopyError, CopyRequest, Marker, Need, Repair, Sources};
 use types::{LogPosition, MemberId};
 
 use super::apply::copy_database;
@@ -175,7 +175,14 @@ impl Node {
 
         let options = self.options(ctx);
         let clock: Arc<dyn env::Clock> = Arc::new(FixedClock(self.clock(ctx)));
-        let mut replica = bootstrap(Arc::new(SimDisk::new()), &clock, &options, None, Arc::new(|| {}))?;
+        let settings = bootstrap::Settings {
+            options: &options,
+            integrity: Integrity::default(),
+            sources: &NoSources,
+            memory: None,
+            cores: 1,
+        };
+        let mut replica = bootstrap::open(Arc::new(SimDisk::new()), &clock, settings, None, Arc::new(|| {}))?;
 
         let range = (LogPosition::default(), parts.backend.consistent_position());
         wal::read_committed(&self.disk, &options.wal_dir(), range, |entry| {

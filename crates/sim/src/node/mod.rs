@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use ::apply::Shared;
 use backend::Backend;
+use datadir::bootstrap::Existing;
 use env::sim::SimDisk;
 use env::{Clock, Random};
 use member::applying::Applying;
@@ -41,7 +42,6 @@ use member::machine::{Action as Effect, Event as Input, Machine};
 use member::{Leadership, RaftStatus};
 use mvcc::watch::{Hub, HubWorker};
 use mvcc::{CompactionJob, Store};
-use server::bootstrap::Existing;
 use types::{ClusterId, CompatVersion, MemberId};
 use wal::Wal;
 

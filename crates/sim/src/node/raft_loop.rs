@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
+use datadir::repair::Marker;
 use member::confirmation::Confirmation;
 use member::health::State;
 use member::machine::{Action as Effect, Actions, Event as Input, Facts};
 use member::{Forwarded, Leadership, Transfer, TransferReason};
-use server::repair::Marker;
 use types::MemberId;
 
 use super::{Action, Node, Running, StopReason, TICK, apply, leases, log};

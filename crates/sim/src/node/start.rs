@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
 use backend::Backend;
+use datadir::bootstrap::{self, Existing, Integrity};
 use env::{Disk, Random};
 use member::applying::{self, Applying};
 use member::machine::Settings;
 use member::{Leadership, RaftStatus};
 use membership::InitialCluster;
 use mvcc::watch::Hub;
-use server::bootstrap::{self, Existing, Integrity};
 use server::space::Report;
 use types::CompatVersion;
 
@@ -80,9 +80,10 @@ impl Node {
             integrity: Integrity::default(),
             sources: &peers,
             memory: None,
+            cores: 1,
         };
         let no_wait = Arc::new(|| {});
-        let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
+        let parts = bootstrap::open(disk, &clock, settings, existing.as_ref(), no_wait);
         self.has_asked_peer = peers.was_asked.get();
         if peers.wants_barrier.get() {
             if !self.is_victim(ctx) {

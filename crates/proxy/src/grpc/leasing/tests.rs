@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
 use server::config::{self, Outcome};
-use server::embed::{self, Serving};
+use server::embed::{self, Hooks, Serving};
 use tokio::time::timeout;
 
 use super::*;
@@ -45,7 +45,9 @@ impl Cluster {
             panic!("{words:?}")
         };
         assert!(loaded.failure.is_none(), "{:?}", loaded.failure);
-        let serving = tokio::task::spawn_blocking(move || embed::start(&loaded.config, drop)).await.unwrap();
+        let serving = tokio::task::spawn_blocking(move || embed::start(&loaded.config, Hooks::default()))
+            .await
+            .unwrap();
         let client = Client::connect(client::Options::new([clients.clone()])).await.unwrap();
         Self { endpoint: clients, client, serving: Some(serving.unwrap()), _dir: dir }
     }

@@ -80,11 +80,12 @@ fn refresh(node: &Node, metrics: &Metrics) {
         refused += budget.refused() + backlog.refused();
     }
     metrics.memory_refused_requests.set(refused);
-    if let Some(config) = parts.config.get() {
-        let release = report::rollback_release(node).unwrap_or(config.compat_version);
-        metrics.set_rollback_changes(rollback::changes_for(config, release));
-        metrics.set_ignored_settings(ignored_settings(node, config));
-    }
+
+    let config = &parts.config;
+    let release = report::rollback_release(node).unwrap_or(config.compat_version);
+    metrics.set_rollback_changes(rollback::changes_for(config, release));
+    metrics.set_ignored_settings(ignored_settings(node, config));
+
     refresh_cluster(node, metrics);
     prefix_quotas::refresh(node, metrics);
 }
