@@ -24,14 +24,9 @@ struct GateState {
 }
 
 impl StartupGate {
-    /// Creates a gate that is initially open or closed.
-    pub fn new(open: bool) -> Self {
-        Self::guarded(open, None)
-    }
-
-    /// Like [`StartupGate::new`], but the gate also drops messages once `old_peer_guard` has found a peer of etcd 3.4
-    /// or older.
-    pub(crate) fn guarded(open: bool, old_peer_guard: Option<Guard>) -> Self {
+    /// Creates a gate that is initially open or closed. It also drops messages once `old_peer_guard` has found a peer of
+    /// etcd 3.4 or older.
+    pub(crate) fn new(open: bool, old_peer_guard: Option<Guard>) -> Self {
         Self(Arc::new(GateState {
             is_open: AtomicBool::new(open),
             first_dropped_at: OnceLock::new(),
@@ -81,5 +76,108 @@ impl StartupGate {
                 fatal.stop(notice.to_string());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, AtomicUsize};
+    use std::time::Duration;
+
+    use datadir::admission::{State, await_peers};
+    use membership::Member;
+    use types::{ClusterId, MemberId};
+
+    use super::*;
+
+    /// Starts a peer that reports `next()` as its only member for each request. For `None`, it closes the connection.
+    fn mock_peer(mut next: impl FnMut() -> Option<Member> + Send + 'static) -> Vec<String> {
+        const HEAD: &str = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: c1\r\nX-Retcd-Applied-Index: 2";
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+                let Some(member) = next() else { continue };
+                let body = format!("[{}]", member.to_json());
+                // The client may have given up.
+                let _ = write!(stream, "{HEAD}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            }
+        });
+        vec![url]
+    }
+
+    fn member_that_never_ran() -> Member {
+        Member::new(MemberId(1), Vec::new())
+    }
+
+    /// Returns the directory of a restored member whose peers have these URLs.
+    fn restored(others: Vec<Vec<String>>, election_timeout: Duration) -> Directory {
+        let id = MemberId(1);
+        // The IDs of the peers only have to differ from this member's.
+        let others = others.into_iter().map(|urls| Member::new(MemberId(!id.0), urls));
+
+        Directory {
+            state: State::Restored,
+            id,
+            cluster: ClusterId(0xc1),
+            members: others.chain([Member::new(id, Vec::new())]).collect(),
+            election_timeout,
+            request_timeout: Duration::from_secs(60),
+            ..Directory::default()
+        }
+    }
+
+    fn client() -> Client {
+        Client::new(peer::net::Dialer::new(Duration::from_secs(7), None), peer::Log::silent())
+    }
+
+    #[tokio::test]
+    async fn peers_that_fall_silent_after_suggesting_a_restore_do_not_open_the_gate() {
+        let has_confirmed = Arc::new(AtomicBool::new(false));
+        // A peer's second request shows that its first answer has arrived.
+        let heard = Arc::new(AtomicUsize::new(0));
+        let mut has_run = member_that_never_ran();
+        has_run.attributes.client_urls = vec!["http://a:1".to_owned()];
+
+        let scripted_peer = || {
+            let (has_confirmed, heard, has_run) = (has_confirmed.clone(), heard.clone(), has_run.clone());
+            let (mut requests, mut silences) = (0, 0);
+            mock_peer(move || {
+                requests += 1;
+                if heard.fetch_add(usize::from(requests == 2), Ordering::SeqCst) < 2 {
+                    return Some(member_that_never_ran());
+                }
+                silences += 1;
+                has_confirmed.fetch_or(silences > 3, Ordering::SeqCst);
+                (silences > 3).then(|| has_run.clone())
+            })
+        };
+        let mut directory = restored(vec![scripted_peer(), scripted_peer()], Duration::from_secs(60));
+        directory.state = State::Continued;
+        directory.members[2] = has_run;
+
+        let dropping_for = || if heard.load(Ordering::SeqCst) < 2 { Duration::ZERO } else { Duration::MAX };
+        let client = client();
+        let admitted = await_peers(&directory, &client, dropping_for);
+        tokio::time::timeout(Duration::from_secs(60), admitted).await.unwrap().unwrap();
+        assert!(has_confirmed.load(Ordering::SeqCst));
+    }
+
+    #[tokio::test]
+    async fn a_peer_slower_than_the_election_timeout_is_heard() {
+        let slow_peer = mock_peer(|| {
+            std::thread::sleep(Duration::from_millis(150));
+            Some(member_that_never_ran())
+        });
+        let directory = restored(vec![slow_peer], Duration::from_millis(50));
+        let gate = StartupGate::new(false, None);
+        let settled = gate.clone().open_when_admitted(directory, client(), Fatal::default());
+        tokio::time::timeout(Duration::from_secs(60), settled).await.unwrap();
+        assert!(gate.is_open());
     }
 }

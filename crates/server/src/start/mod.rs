@@ -312,7 +312,7 @@ fn assemble(
     let backlog = Backlog::new(options.memory, options.max_request_bytes, backend.clone());
     let guard =
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
-    let gate = StartupGate::guarded(!directory.needs_confirmation(), guard);
+    let gate = StartupGate::new(!directory.needs_confirmation(), guard);
     let peers = network.open(&common, options, &parts, &workers, &gate, backlog)?;
     let shipper = options
         .backup
