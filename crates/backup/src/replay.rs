@@ -75,6 +75,14 @@ pub enum ReplayError {
         /// The entry's term according to the log object.
         found: u64,
     },
+    /// The replay did not reach the revision of the live member.
+    #[error("cannot replay the archive into {}: {mismatch}", .path.display())]
+    RevisionMismatch {
+        /// The database file.
+        path: PathBuf,
+        /// Where the revisions began to differ.
+        mismatch: crate::revision_check::Mismatch,
+    },
     /// The file could not be made durable.
     #[error("cannot {action} {}: {}", .path.display(), types::os_reason(source))]
     Io {

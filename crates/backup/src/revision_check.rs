@@ -4,7 +4,6 @@
 //! A result that can be neither confirmed nor refuted is reported as not verified, but is no failure, because a
 //! client that forgot its credentials leaves the same trace.
 
-use std::io;
 use std::path::Path;
 
 use crate::ReplayError;
@@ -17,25 +16,18 @@ use crate::layout::LogName;
      was probably changed outside the Raft log, for example by etcdutl auth disable. The last verified point is \
      --to-revision={confirmed}. If the cluster is still running, run etcdctl backup now"
 )]
-pub(crate) struct Mismatch {
-    pub object: LogName,
+pub struct Mismatch {
+    pub(crate) object: LogName,
     index: u64,
     recorded: i64,
     replayed: i64,
     /// The last revision at which they agreed.
-    pub confirmed: i64,
+    pub(crate) confirmed: i64,
 }
 
 impl Mismatch {
-    pub fn into_error(self, file: &Path) -> ReplayError {
-        ReplayError::stopped(file, io::Error::other(self))
-    }
-}
-
-impl ReplayError {
-    /// Returns whether the replay did not reach the revision of the live member.
-    pub fn is_revision_mismatch(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.get_ref().is_some_and(|source| source.is::<Mismatch>()))
+    pub(crate) fn into_error(self, file: &Path) -> ReplayError {
+        ReplayError::RevisionMismatch { path: file.to_owned(), mismatch: self }
     }
 }
 

@@ -6,8 +6,6 @@
 //! The WAL of an earlier restore can start with the same records as the right one. So if the restore's own WAL lies unused
 //! in the data directory, another one must be empty at the first start. The empty file `member/wal-accepted` records that.
 
-use std::io;
-
 use backend::Backend;
 use env::{Disk, small_file};
 use types::{Entry, LogPosition};
@@ -16,14 +14,6 @@ use super::bootstrap::{Error, Options};
 use super::{log, repair};
 
 const ACCEPTED_NAME: &str = "wal-accepted";
-
-/// The source of the [`Error::Io`] with which the start is refused.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "it is older than the restore that wrote the database. Move this WAL away, and restore again with the member's \
-     --wal-dir"
-)]
-pub(super) struct OldWal;
 
 /// Checks the WAL whose newest Raft snapshot is at `snapshot`, and is followed by `entries`.
 ///
@@ -65,11 +55,7 @@ pub(super) fn check(
         return Ok(());
     }
 
-    Err(Error::Io {
-        action: "cannot use the WAL in",
-        path: options.wal_dir(),
-        source: io::Error::other(OldWal),
-    })
+    Err(Error::OldWal { dir: options.wal_dir() })
 }
 
 /// Returns whether the data directory holds the untouched WAL of a restore, and no start has accepted another one instead.

@@ -219,7 +219,7 @@ impl Archive {
 
 fn is_damage(error: &RestoreError) -> bool {
     match error {
-        RestoreError::Replay(error) => error.is_revision_mismatch(),
+        RestoreError::Replay(error) => matches!(error, backup::ReplayError::RevisionMismatch { .. }),
         error => matches!(error, RestoreError::Damaged { .. }),
     }
 }

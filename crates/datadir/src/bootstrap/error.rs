@@ -7,7 +7,6 @@ use thiserror::Error;
 use types::{CompatVersion, Version};
 
 use super::Existing;
-use crate::old_wal::OldWal;
 
 /// Why a member cannot start.
 #[derive(Debug, Error)]
@@ -21,6 +20,15 @@ pub enum Error {
         path: PathBuf,
         /// The error from the operating system.
         source: io::Error,
+    },
+    /// The database was restored, but the WAL is the one from before the restore.
+    #[error(
+        "cannot use the WAL in {dir}: it is older than the restore that wrote the database. Move this WAL away, and \
+         restore again with the member's --wal-dir"
+    )]
+    OldWal {
+        /// The WAL directory.
+        dir: PathBuf,
     },
     /// The WAL cannot be used.
     #[error(transparent)]
@@ -180,13 +188,6 @@ pub enum Error {
         /// The decoding error.
         source: prost::DecodeError,
     },
-}
-
-impl Error {
-    /// Returns whether a restored database was refused because of the WAL from before the restore.
-    pub fn is_old_wal(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.get_ref().is_some_and(|source| source.is::<OldWal>()))
-    }
 }
 
 /// Says how to run a member in a cluster of this version. Returns nothing if retcd cannot emulate that release.

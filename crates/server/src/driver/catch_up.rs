@@ -52,7 +52,7 @@ impl CatchUpHandle {
                     Ok(read) => {
                         // A send error means that the Raft thread has stopped.
                         let _ = complete.send(read.perform(&mut wal));
-                        let _ = common.to_raft.send(Input::WAKE);
+                        let _ = common.to_raft.send(Input::Wake);
                     }
                     Err(RecvTimeoutError::Timeout) => wal.forget_recent(),
                     Err(RecvTimeoutError::Disconnected) => return,

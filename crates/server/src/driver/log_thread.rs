@@ -48,19 +48,10 @@ pub enum LogWork {
     /// The Raft thread has exited. Every entry that it passed to the apply thread is in an earlier write, so the database
     /// no longer has to wait once those writes are durable.
     RaftStopped,
+    /// Only wakes the wal thread.
+    Wake,
     /// Finishes the queued work and stops the thread.
     Stop,
-}
-
-impl LogWork {
-    /// Only wakes the wal thread. This enum is released and cannot gain a variant, and no real snapshot has index 0.
-    pub(super) fn wake() -> Self {
-        Self::Snapshot(Snapshot::default())
-    }
-
-    fn is_wake(&self) -> bool {
-        matches!(self, Self::Snapshot(snapshot) if snapshot.position.index == 0)
-    }
 }
 
 /// Writes the WAL. It is used under a lock by the wal thread, or by the Raft thread of a member without peers.
@@ -203,7 +194,7 @@ impl LogThread {
         let mut later = None;
         while let Some(work) = self.next_work(later.take())? {
             let mut round = match work {
-                _ if work.is_wake() => continue,
+                LogWork::Wake => continue,
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
                 LogWork::StartSegment(answer) => {
                     // The requester may have stopped waiting.
@@ -283,7 +274,7 @@ impl LogThread {
         loop {
             match self.work.try_recv() {
                 Some(LogWork::Persist(next)) if round.takes(&next) => round.join(next),
-                Some(work) if work.is_wake() => {}
+                Some(LogWork::Wake) => {}
                 other => return other,
             }
         }

@@ -134,7 +134,7 @@ impl Common {
     pub(crate) fn sync_commit(&self, index: u64) -> Result<oneshot::Receiver<()>, mailbox::Closed> {
         let (release, released) = oneshot::channel();
         self.progress.held_responses.lock().hold(index, release);
-        self.to_log.send(LogWork::wake())?;
+        self.to_log.send(LogWork::Wake)?;
         Ok(released)
     }
 }
@@ -186,11 +186,8 @@ pub enum Input {
     Advance(u32),
     /// Starts an election immediately.
     Campaign,
+    /// Only wakes the Raft thread.
+    Wake,
     /// Stops the thread after it has dispatched the pending effects.
     Stop,
-}
-
-impl Input {
-    /// Only wakes the Raft thread.
-    const WAKE: Self = Self::Advance(0);
 }

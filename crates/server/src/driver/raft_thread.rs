@@ -330,6 +330,7 @@ impl RaftLoop {
             Input::Persisted(number) => Event::Persisted(number),
             Input::Applied(index) => Event::Applied(index),
             Input::ConfChangeApplied(change) => Event::ConfChangeApplied(change),
+            Input::Wake => return Ok(true),
             Input::Advance(ticks) => {
                 // Skipping ticks is meant to start an election sooner, so a leader skips none. On a leader, ticks
                 // trigger heartbeats and quorum checks, which must not run early.

@@ -2,7 +2,6 @@
 //! accept the member, for a peer's copy during a repair, and for a quorum. All other steps run to their end.
 
 use std::fs::{File, TryLockError};
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl Cancellation {
     /// Like [`Cancellation::unless_cancelled`], but fails the start.
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, StartError> {
-        self.unless_cancelled(work).await.ok_or_else(cancelled)
+        self.unless_cancelled(work).await.ok_or(StartError::Cancelled)
     }
 
     /// Blocks while another member has locked `database`. Opening it would wait too, but could not be cancelled.
@@ -23,7 +22,7 @@ impl Cancellation {
         warn_of_holder(database);
         while is_locked(database) {
             if self.is_cancelled() {
-                return Err(cancelled());
+                return Err(StartError::Cancelled);
             }
             std::thread::sleep(LOCK_POLL_INTERVAL);
         }
@@ -33,9 +32,4 @@ impl Cancellation {
 
 fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
-}
-
-/// A released enum cannot gain a variant. The caller that cancelled the start discards this error.
-fn cancelled() -> StartError {
-    io::Error::new(io::ErrorKind::Interrupted, "the start was cancelled").into()
 }

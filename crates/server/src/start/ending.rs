@@ -93,8 +93,8 @@ fn is_etcd_bootstrap_error(error: &BootstrapError) -> bool {
     // the cause is a wrong `--compat-version`, and etcd has no such flag.
     let newest = CompatVersion::default().cluster_version();
     match error {
-        BootstrapError::Io { .. } => !error.is_old_wal(),
-        BootstrapError::Snap(_)
+        BootstrapError::Io { .. }
+        | BootstrapError::Snap(_)
         | BootstrapError::InitialCluster(_)
         | BootstrapError::Join { .. }
         | BootstrapError::Bootstrap(_)

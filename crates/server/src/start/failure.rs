@@ -76,7 +76,7 @@ fn code_of_start(error: &StartError) -> &'static str {
         StartError::StillRunning(refusal) => refusal.notice.reason.code(),
         StartError::Taken(refusal) => refusal.notice.reason.code(),
         StartError::NotLost(refusal) => refusal.notice.reason.code(),
-        StartError::Thread(_) => OTHER,
+        StartError::Thread(_) | StartError::Cancelled => OTHER,
     }
 }
 
@@ -89,9 +89,10 @@ fn code_of_bootstrap(error: &BootstrapError) -> &'static str {
         | BootstrapError::Bootstrap(_)
         | BootstrapError::OtherNames { .. }
         | BootstrapError::TokenKey(_) => INVALID_SETTINGS,
-        BootstrapError::Io { .. } | BootstrapError::Wal(_) | BootstrapError::Backend(_) => {
-            "unusable-directory"
-        }
+        BootstrapError::Io { .. }
+        | BootstrapError::OldWal { .. }
+        | BootstrapError::Wal(_)
+        | BootstrapError::Backend(_) => "unusable-directory",
         _ => OTHER,
     }
 }

@@ -137,6 +137,9 @@ pub enum StartError {
     /// `--force-new-cluster` is set, but the cluster is still running.
     #[error(transparent)]
     NotLost(#[from] ClusterNotLost),
+    /// Another thread has cancelled the start.
+    #[error("the start was cancelled")]
+    Cancelled,
     /// A thread or a runtime could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),

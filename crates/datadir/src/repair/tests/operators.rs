@@ -241,7 +241,7 @@ fn a_restored_database_is_not_continued_from_the_old_wal() {
 
         let error = Member::start(&disk).err().unwrap();
         assert!(
-            error.is_old_wal() || matches!(error, bootstrap::Error::BackendBehind { .. }),
+            matches!(error, bootstrap::Error::OldWal { .. } | bootstrap::Error::BackendBehind { .. }),
             "after a fatal record, a start script could delete the restored data: {error}"
         );
 

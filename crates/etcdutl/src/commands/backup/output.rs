@@ -106,7 +106,7 @@ impl From<RestoreError> for Refusal {
         let reason = match &error {
             RestoreError::Plan(error) => Reason::of_plan(error),
             RestoreError::Damaged { .. } => Reason::Damaged,
-            RestoreError::Replay(error) if error.is_revision_mismatch() => Reason::Damaged,
+            RestoreError::Replay(backup::ReplayError::RevisionMismatch { .. }) => Reason::Damaged,
             RestoreError::Locked { .. } => Reason::CannotDecrypt,
             RestoreError::Store(_) => Reason::Unreadable,
             RestoreError::Replay(_) | RestoreError::Io { .. } => Reason::Other,
