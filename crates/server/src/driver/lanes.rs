@@ -510,7 +510,7 @@ impl Lane {
             let answered = self.progress.applied.load(Acquire);
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let now = Instant::now();
-            let handed_out = self.progress.handed_out.load(Acquire);
+            let handed_out = self.progress.handed_out();
             self.fail_all(Unanswered::Timeout, |waiter| waiter.timeout.is_over(now, handed_out, answered));
         }
     }

@@ -11,7 +11,7 @@
 mod publisher;
 
 use std::ops::Deref;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use std::time::{Duration, Instant};
@@ -33,11 +33,6 @@ pub(super) use publisher::RaftPublisher;
 #[derive(Debug, Default)]
 pub struct Progress {
     status: RaftStatus,
-    /// Highest committed index. Written by the Raft thread.
-    pub commit: AtomicU64,
-    /// The last index that was passed to the apply thread. It can lag behind `commit`, because some committed entries
-    /// wait for the local WAL. Written by the Raft thread.
-    pub handed_out: AtomicU64,
     raft: RaftFacts,
     /// Whether this member is a learner. Written by the apply thread.
     pub is_learner: AtomicBool,
@@ -55,10 +50,12 @@ pub struct Progress {
     pub(crate) health: Health,
 }
 
-/// The facts that only the Raft thread writes, apart from the released fields.
+/// The facts that only the Raft thread writes.
 #[derive(Debug, Default)]
 struct RaftFacts {
     has_publisher: AtomicBool,
+    commit: AtomicU64,
+    handed_out: AtomicU64,
     leadership: ArcSwap<Leadership>,
     has_leader: watch::Sender<bool>,
     leader_changes: AtomicU64,
@@ -77,6 +74,17 @@ impl Deref for Progress {
 }
 
 impl Progress {
+    /// Returns the highest committed index.
+    pub(crate) fn commit(&self) -> u64 {
+        self.raft.commit.load(Acquire)
+    }
+
+    /// Returns the last index that was passed to the apply thread. It can lag behind [`Progress::commit`], because some
+    /// committed entries wait for the local WAL.
+    pub(super) fn handed_out(&self) -> u64 {
+        self.raft.handed_out.load(Acquire)
+    }
+
     /// Suspends this member's data consistency checks until `time`, because another member runs them.
     pub fn suspend_checks_until(&self, time: Instant) {
         *self.checks_suspended_until.lock() = Some(time);
@@ -138,7 +146,8 @@ impl Progress {
 
     /// Starts the grace period for requests that were sent to the previous leader. The first entry of the current leader
     /// must be applied.
-    pub fn settle_lost_leader(&self, grace: Duration) {
+    #[cfg(test)]
+    pub(super) fn settle_lost_leader(&self, grace: Duration) {
         let current = self.history.lock().current();
         self.term_began(current, grace);
     }

@@ -1,6 +1,5 @@
 //! Shows a [`super::Node`] to the lease rules of [`member::leases`].
 
-use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
 use apply::Shared;
@@ -38,7 +37,7 @@ impl Host for Inner {
     }
 
     fn commit_index(&self) -> u64 {
-        self.common.progress.commit.load(Acquire)
+        self.common.progress.commit()
     }
 
     fn is_blocked_by_wal(&self) -> bool {

@@ -187,7 +187,7 @@ impl Member for Node {
             leader: Some(leadership.leader).filter(|leader| leader.0 != 0),
             term: leadership.term,
             applied_term: progress.applied_term.load(Relaxed),
-            commit_index: progress.commit.load(Acquire).max(applied_index),
+            commit_index: progress.commit().max(applied_index),
             applied_index,
             is_learner: progress.is_learner.load(Relaxed),
         }

@@ -2,7 +2,6 @@
 //!
 //! **Source**: etcd `server/etcdserver/{server,v3_server}.go`.
 
-use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use api::error::Error;
@@ -149,7 +148,7 @@ impl Node {
     async fn try_to_promote(&self, id: MemberId) -> Result<(), Error> {
         // A follower may have confirmed the learner's addition before this member has applied it.
         if self.progress().is_leader() {
-            self.wait_applied(self.progress().commit.load(Acquire)).await?;
+            self.wait_applied(self.progress().commit()).await?;
         }
 
         let status = self.raft_status().await?;

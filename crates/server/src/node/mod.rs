@@ -413,7 +413,7 @@ impl Node {
     fn admit(&self, request: pb::InternalRaftRequest) -> Result<Encoded, Error> {
         self.check_disk()?;
         let progress = &self.inner.common.progress;
-        let gap = progress.commit.load(Acquire).saturating_sub(progress.applied.load(Acquire));
+        let gap = progress.commit().saturating_sub(progress.applied.load(Acquire));
         let has_priority = self.inner.priority_requests && request.lease_revoke.is_some();
         if !is_admitted(gap, has_priority) {
             return Err(Error::TooManyRequests);

@@ -38,14 +38,17 @@ impl RaftPublisher {
     }
 
     pub fn handed_out(&self, index: u64) {
-        debug_assert!(index > self.progress.handed_out.load(Relaxed), "entry {index} is applied again");
-        self.progress.handed_out.store(index, Release);
+        debug_assert!(index > self.progress.raft.handed_out.load(Relaxed), "entry {index} is applied again");
+        self.progress.raft.handed_out.store(index, Release);
     }
 
     pub fn commit(&self, index: u64) {
-        debug_assert!(index >= self.progress.commit.load(Relaxed), "the commit index has decreased");
-        debug_assert!(index >= self.progress.handed_out.load(Relaxed), "an uncommitted entry is applied");
-        self.progress.commit.store(index, Release);
+        debug_assert!(index >= self.progress.raft.commit.load(Relaxed), "the commit index has decreased");
+        debug_assert!(
+            index >= self.progress.raft.handed_out.load(Relaxed),
+            "an uncommitted entry is applied"
+        );
+        self.progress.raft.commit.store(index, Release);
     }
 
     pub fn blocked_by_wal(&self, is_blocked: bool) {

@@ -54,7 +54,7 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.current_revision.set(parts.store.current_revision());
     metrics.compact_revision.set(parts.store.compacted_revision());
     metrics.keys.set_count(parts.store.live_keys() as u64);
-    metrics.proposals_committed.set_count(progress.commit.load(Acquire));
+    metrics.proposals_committed.set_count(progress.commit());
     metrics.proposals_applied.set_count(progress.applied.load(Acquire));
     let leadership = progress.leadership();
     metrics.has_leader.set(i64::from(leadership.leader.0 != 0));
@@ -146,7 +146,7 @@ pub fn debug_vars(node: &Node) -> String {
             "id": node.id().to_string(),
             "term": leadership.term,
             "lead": leadership.leader.to_string(),
-            "commit": progress.commit.load(Acquire),
+            "commit": progress.commit(),
             "applied": progress.applied.load(Acquire),
         },
     });
