@@ -1,7 +1,7 @@
 //! Finds expired leases and due checkpoints on the primary lessor, builds the Raft requests for them, and renews leases.
 //!
 //! Only the leader expires leases. Each decision carries the term in which the member became primary and is proposed
-//! with [`crate::Input::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
+//! with [`crate::machine::Event::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
 //! later renewals.
 
 pub mod expiry;

@@ -1,28 +1,25 @@
 //! One cluster member as a state machine without I/O.
 //!
-//! [`Member::handle`] takes an [`Input`], such as a tick, a peer's message, proposals, or a report that entries were
-//! persisted or applied. [`Member::effects`] returns the resulting work as [`Effect`]s: write to the WAL, send
-//! messages, apply entries, answer reads. The member reads no clock, draws no random numbers, opens no files and takes
-//! no locks. The caller supplies the time with [`Member::set_time`].
-//!
-//! Those types are released and cannot grow, so they only wrap the internal interface in `machine`. The server drives
-//! that with threads, and the simulator from one seeded loop.
+//! [`Machine::step`] takes the time and an [`Event`], such as a tick, a peer's message, proposals, or a report that
+//! entries were persisted or applied. [`Machine::actions`] returns the resulting work as [`Action`]s: write to the WAL,
+//! send messages, apply entries, answer reads. The member reads no clock, draws no random numbers, opens no files and
+//! takes no locks. The server drives it with threads, and the simulator from one seeded loop.
 //!
 //! Invariants:
-//! - Effects are returned in the order in which they must *start*. A leader may send entries before its own WAL write
+//! - Actions are returned in the order in which they must *start*. A leader may send entries before its own WAL write
 //!   completes, but votes and acknowledgements wait for that write.
 //! - An entry is returned for applying only after it is committed, exactly once and in order.
 //! - An entry may be applied, and its result given to clients, before it is durable in the local WAL, because a quorum has
-//!   it on disk. Its effects must stay in memory until [`Member::durable_index`] reaches it. The caller passes that index
+//!   it on disk. Its effects must stay in memory until [`Actions::durable_index`] reaches it. The caller passes that index
 //!   to [`backend::Backend::set_durable_index`], which holds back every commit of the database. Snapshots, backups and
 //!   defragmentation start with a commit, so a crash always leaves files that etcd accepts.
 //! - The in-memory Raft log is never compacted beyond the applied index or the durable index.
 //! - A proposal is neither appended nor forwarded after its deadline.
 //!
 //! ```text
-//!            Propose ┐                      ┌▶ Persist ──(disk)──▶ Input::Persisted
-//!   Input::  Message ├─▶ consensus ─ready─▶ ┼▶ Send
-//!            Tick    ┘                      ├▶ Apply ──(state machine)──▶ Input::Applied
+//!            Propose ┐                      ┌▶ Persist ──(disk)──▶ Event::Persisted
+//!   Event::  Message ├─▶ consensus ─ready─▶ ┼▶ Send
+//!            Tick    ┘                      ├▶ Apply ──(state machine)──▶ Event::Applied
 //!                                           ├▶ ReadReady, Forward, Leadership
 //! ```
 //!
@@ -51,7 +48,6 @@ pub mod machine;
 mod membership_check;
 mod proposals;
 mod raft_status;
-mod released;
 pub mod repair;
 pub mod requests;
 mod successors;
@@ -65,15 +61,16 @@ pub use bugs::RuleBug;
 pub use consensus::{Config, LogState, ReadState};
 pub use leader_placement::{Transfer, TransferReason};
 pub use log_window::LogWindow;
+#[cfg(doc)]
+use machine::{Action, Actions, Event, Machine};
 pub use proposals::{Forwarded, Proposal};
 pub use raft_status::RaftStatus;
-pub use released::{Effect, Input, Member};
 pub use successors::DEFAULT_LEADER_PRIORITY;
 
 /// A write to the WAL.
 #[derive(Debug, Default)]
 pub struct Persist {
-    /// The number to report in [`Input::Persisted`].
+    /// The number to report in [`Event::Persisted`].
     pub number: u64,
     /// The entries to append. They may overwrite the tail of the Raft log.
     pub entries: Vec<Entry>,

@@ -56,7 +56,7 @@ pub enum Step {
     },
     /// Tell the apply thread to install the database that came with this snapshot.
     Install(Snapshot),
-    /// Report this write number to the Raft state machine with [`crate::Input::Persisted`].
+    /// Report this write number to the Raft state machine with [`crate::machine::Event::Persisted`].
     Report(u64),
 }
 

@@ -1,5 +1,4 @@
-//! The state machine of a member, and the only interface that the server and the simulator use. It is internal, and may
-//! change in any release.
+//! The state machine of a member, and the only interface that the server and the simulator use.
 //!
 //! Everything enters through [`Machine::step`], and all work leaves through [`Machine::actions`]. Do not add a setter or
 //! a method that takes work out: add a field to [`Facts`] or a variant to [`Action`], so that both drivers must handle it.
@@ -36,7 +35,7 @@ pub struct Machine {
     leadership: Leadership,
     applied: u64,
     /// The time of the last event.
-    pub(crate) now: Option<Instant>,
+    now: Option<Instant>,
     awaiting_persist: HeldMessages,
     placement: LeaderPlacement,
     /// The number of the last write that needs an fsync.
@@ -49,7 +48,7 @@ pub struct Machine {
     /// members may have acknowledged writes up to this index to clients. The value is `u64::MAX` while there are
     /// other members, and becomes the commit index when the last of them is removed.
     shared_until: u64,
-    pub(crate) actions: Vec<Action>,
+    actions: Vec<Action>,
     /// The configuration at startup, or that of the last snapshot from the leader.
     base_conf_state: ConfState,
     /// The index that must be applied before the stored membership corresponds to `base_conf_state` or a later one.
@@ -62,11 +61,12 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Creates a member from its persisted Raft state. `seed` determines its election timeouts.
+    /// Creates a member from its persisted Raft state. `seed` determines its election timeouts. Call
+    /// [`Machine::configure`] before the first event.
     ///
     /// # Errors
     /// Fails if the persisted state is inconsistent.
-    pub(crate) fn new(
+    pub fn new(
         config: Config,
         log: LogState,
         seed: u64,
@@ -130,7 +130,8 @@ impl Machine {
         self.planted_rule = Injected::new(bug);
     }
 
-    pub(crate) fn configure(&mut self, settings: Settings) {
+    /// Applies the settings that the driver decides once it has seen the persisted state.
+    pub fn configure(&mut self, settings: Settings) {
         let Settings { heartbeat, fast_failover, max_unsynced_bytes, abstains_through } = settings;
         self.responses.set_heartbeat(heartbeat);
         self.consensus.set_fast_failover(fast_failover);
@@ -141,7 +142,7 @@ impl Machine {
         }
     }
 
-    pub(crate) fn learn(&mut self, facts: Facts) {
+    fn learn(&mut self, facts: Facts) {
         self.followers.snapshot_bytes = facts.database_bytes;
         self.window.set_snapshot_bytes(if self.has_peers() { facts.database_bytes } else { 0 });
         self.retention.max_bytes = facts.max_catch_up_bytes;
@@ -160,10 +161,7 @@ impl Machine {
         if let Some(last_event) = self.now.replace(now).filter(|last_event| *last_event != now) {
             self.responses.note_gap(last_event, now);
         }
-        self.handle(event)
-    }
 
-    pub(crate) fn handle(&mut self, event: Event) -> Result<(), consensus::Error> {
         match event {
             Event::Tick(facts) => self.tick(facts),
             Event::Propose(proposals) => self.proposals.push(EntryKind::Normal, proposals),

@@ -16,14 +16,14 @@ pub struct RaftStatus {
     /// The term in which this member last became the leader and took over lease expiry. Written by the apply thread.
     pub primary_term: AtomicU64,
     /// The latest term whose leader may have been elected by fast failover, or 0. The Raft thread copies it from
-    /// [`crate::Member::early_term`] when it handles [`crate::Effect::Leadership`].
+    /// [`crate::machine::Machine::early_term`] when it handles [`crate::machine::Action::Leadership`].
     pub early_term: AtomicU64,
     /// Whether this member is the leader and has applied the first entry of its term, and thus all entries of earlier
     /// terms. The apply thread sets this flag. Both the apply thread and the Raft thread can clear it.
     pub leads_and_caught_up: AtomicBool,
     /// Whether this is the only member of the cluster. If so, every write that was acknowledged to a client has been
     /// applied here. Learners count as members, because a learner may apply and acknowledge an entry before the only
-    /// voter does. The Raft thread sets this field when it handles [`crate::Effect::OnlyMember`].
+    /// voter does. The Raft thread sets this field when it handles [`crate::machine::Action::OnlyMember`].
     pub only_member: AtomicBool,
 }
 

@@ -1,11 +1,11 @@
-//! Tests of [`Member`] with instant disks. `tests/slow_disks.rs` has those in which time matters.
+//! Tests of [`Machine`] with instant disks. `tests/slow_disks.rs` has those in which time matters.
 
 mod catch_up;
 mod commit_notices;
 mod confirmation;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use consensus::StepError;
@@ -14,25 +14,50 @@ use proto::raftpb::{Message, MessageType};
 use types::{ConfState, RequestId};
 
 use super::*;
-use crate::machine::FORWARD_AFTER_TRANSFER_TIMEOUT;
+use crate::catch_up::WalRead;
+use crate::machine::{Action, Event, FORWARD_AFTER_TRANSFER_TIMEOUT, Facts, Machine, Settings};
 
 const MEMBER: u64 = 1;
 const PEER: u64 = 2;
 const THIRD: u64 = 3;
 
-fn member_of(voters: &[u64]) -> Member {
+const SETTINGS: Settings = Settings {
+    heartbeat: Duration::from_millis(100),
+    fast_failover: false,
+    max_unsynced_bytes: 0,
+    abstains_through: None,
+};
+const FACTS: Facts = Facts {
+    database_bytes: 0,
+    max_catch_up_bytes: 0,
+    leader_priority: DEFAULT_LEADER_PRIORITY,
+    is_quarantined: false,
+    is_frozen: false,
+    unreachable_voters: 0,
+};
+
+/// The time of all events, unless a test advances it.
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+fn start(id: u64, log: LogState, seed: u64) -> Machine {
+    let mut member = Machine::new(Config::new(id), log, seed, LogWindow::new(100, 10)).unwrap();
+    member.configure(SETTINGS);
+    member
+}
+
+fn member_of(voters: &[u64]) -> Machine {
     let log = LogState {
         hard_state: HardState { term: 1, vote: 0, commit: 0 },
         conf_state: ConfState::new(voters.to_vec(), Vec::new()),
         ..LogState::default()
     };
-    Member::new(Config::new(MEMBER), log, 7, LogWindow::new(100, 10)).unwrap()
+    start(MEMBER, log, 7)
 }
 
 /// Returns a sole voter that is the leader and has persisted and applied all entries.
-fn leader() -> Member {
+fn leader() -> Machine {
     let mut member = member_of(&[MEMBER]);
-    member.handle(Input::Tick).unwrap();
+    member.step(*START, Event::Tick(FACTS)).unwrap();
     settle(&mut member);
     assert!(member.leadership().is_leader);
     member
@@ -45,18 +70,18 @@ fn a_sole_voter_with_a_learner_is_not_the_only_member() {
     use proto::raftpb::{ConfChange, ConfChangeType};
     let change = |kind: ConfChangeType| {
         let (r#type, node_id) = (Some(kind as i32), Some(THIRD));
-        Input::ConfChangeApplied(ConfChange { r#type, node_id, ..ConfChange::default() })
+        Event::ConfChangeApplied(ConfChange { r#type, node_id, ..ConfChange::default() })
     };
-    // Returns the values of the `OnlyMember` effects, and the index of the last entry to apply.
-    let observe = |member: &mut Member| {
+    // Returns the values of the `OnlyMember` actions, and the index of the last entry to apply.
+    let observe = |member: &mut Machine| {
         let (mut reported, mut last) = (Vec::new(), None);
         for _ in 0..4 {
-            for effect in member.effects() {
-                match effect {
-                    Effect::OnlyMember(only) => reported.push(only),
-                    Effect::Apply(entries) => last = entries.last().map(|entry| entry.index),
-                    Effect::Persist(write) | Effect::Write(write) => {
-                        member.handle(Input::Persisted(write.number)).unwrap();
+            for action in member.actions().list {
+                match action {
+                    Action::OnlyMember(only) => reported.push(only),
+                    Action::Apply(entries) => last = entries.last().map(|entry| entry.index),
+                    Action::Persist(write) | Action::PersistCommit(write) | Action::Write(write) => {
+                        member.step(*START, Event::Persisted(write.number)).unwrap();
                     }
                     _ => {}
                 }
@@ -65,45 +90,54 @@ fn a_sole_voter_with_a_learner_is_not_the_only_member() {
         (reported, last)
     };
     let mut member = leader();
-    member.handle(change(ConfChangeType::ConfChangeAddLearnerNode)).unwrap();
+    member.step(*START, change(ConfChangeType::ConfChangeAddLearnerNode)).unwrap();
     assert_eq!(observe(&mut member), (vec![false], None));
-    let later = Instant::now() + Duration::from_secs(7);
-    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    let later = *START + Duration::from_secs(7);
+    member.step(*START, Event::Propose(vec![proposal(1, later)])).unwrap();
     let (reported, last) = observe(&mut member);
     assert!(reported.is_empty());
-    member.handle(change(ConfChangeType::ConfChangeRemoveNode)).unwrap();
+    member.step(*START, change(ConfChangeType::ConfChangeRemoveNode)).unwrap();
     assert!(observe(&mut member).0.is_empty(), "the removed learner may have applied more");
-    member.handle(Input::Applied(last.unwrap())).unwrap();
+    member.step(*START, Event::Applied(last.unwrap())).unwrap();
     assert_eq!(observe(&mut member).0, [true]);
 }
 
-/// Performs the member's effects and returns the applied payloads.
-fn settle(member: &mut Member) -> Vec<bytes::Bytes> {
-    run_effects(member).0
+/// Performs the member's actions and returns the applied payloads.
+fn settle(member: &mut Machine) -> Vec<bytes::Bytes> {
+    run_actions(member).payloads
 }
 
-/// Performs the member's effects and returns the applied payloads and the sent messages.
-fn run_effects(member: &mut Member) -> (Vec<bytes::Bytes>, Vec<Message>) {
-    let (mut payloads, mut sent) = (Vec::new(), Vec::new());
+/// What a member has applied, and the work that it has left to its cluster.
+#[derive(Default)]
+struct Performed {
+    payloads: Vec<bytes::Bytes>,
+    sent: Vec<Message>,
+    wal_reads: Vec<WalRead>,
+}
+
+/// Performs the member's actions until there are none left.
+fn run_actions(member: &mut Machine) -> Performed {
+    let mut performed = Performed::default();
     loop {
-        let effects = member.effects();
-        if effects.is_empty() {
-            return (payloads, sent);
+        let actions = member.actions().list;
+        if actions.is_empty() {
+            return performed;
         }
-        for effect in effects {
-            match effect {
-                Effect::Persist(persist) | Effect::Write(persist) => {
-                    member.handle(Input::Persisted(persist.number)).unwrap();
+        for action in actions {
+            match action {
+                Action::Persist(persist) | Action::PersistCommit(persist) | Action::Write(persist) => {
+                    member.step(*START, Event::Persisted(persist.number)).unwrap();
                     if let Some(snapshot) = persist.snapshot {
-                        member.handle(Input::Applied(snapshot.position.index)).unwrap();
+                        member.step(*START, Event::Applied(snapshot.position.index)).unwrap();
                     }
                 }
-                Effect::Apply(entries) => {
+                Action::Apply(entries) => {
                     let last = entries.last().unwrap().index;
-                    payloads.extend(entries.into_iter().map(|entry| entry.data));
-                    member.handle(Input::Applied(last)).unwrap();
+                    performed.payloads.extend(entries.into_iter().map(|entry| entry.data));
+                    member.step(*START, Event::Applied(last)).unwrap();
                 }
-                Effect::Send(messages) => sent.extend(messages),
+                Action::Send(messages) => performed.sent.extend(messages),
+                Action::ReadWal(read) => performed.wal_reads.push(read),
                 _ => {}
             }
         }
@@ -111,22 +145,22 @@ fn run_effects(member: &mut Member) -> (Vec<bytes::Bytes>, Vec<Message>) {
 }
 
 /// Returns a message from a peer whose Raft log is empty.
-fn message(kind: MessageType, from: u64, term: u64) -> Input {
+fn message(kind: MessageType, from: u64, term: u64) -> Event {
     let (from, to, term) = (Some(from), Some(MEMBER), Some(term));
-    Input::Message(Message { r#type: Some(kind as i32), from, to, term, ..Message::default() }.into())
+    Event::Message(Message { r#type: Some(kind as i32), from, to, term, ..Message::default() }.into())
 }
 
 /// Returns a heartbeat from the leader of `term`.
-fn heartbeat(from: u64, term: u64) -> Input {
+fn heartbeat(from: u64, term: u64) -> Event {
     message(MessageType::MsgHeartbeat, from, term)
 }
 
 /// Returns a proposal from the third member, which considers this member the leader.
-fn proposal_from_third() -> Input {
+fn proposal_from_third() -> Event {
     let entries = vec![proto::raftpb::Entry { data: Some("other".into()), ..Default::default() }];
     let kind = Some(MessageType::MsgProp as i32);
     let (from, to) = (Some(THIRD), Some(MEMBER));
-    Input::Message(Message { r#type: kind, from, to, entries, ..Message::default() }.into())
+    Event::Message(Message { r#type: kind, from, to, entries, ..Message::default() }.into())
 }
 
 fn proposal(id: u64, deadline: Instant) -> Proposal {
@@ -134,10 +168,10 @@ fn proposal(id: u64, deadline: Instant) -> Proposal {
 }
 
 /// Returns the recipient, payload and deadline of each forwarded proposal.
-fn forwarded(member: &mut Member) -> Vec<(u64, String, Instant)> {
-    let effects = member.effects().into_iter();
-    let forwarded = effects.filter_map(|effect| match effect {
-        Effect::Forward(forwarded) => Some(forwarded),
+fn forwarded(member: &mut Machine) -> Vec<(u64, String, Instant)> {
+    let actions = member.actions().list.into_iter();
+    let forwarded = actions.filter_map(|action| match action {
+        Action::Forward(forwarded) => Some(forwarded),
         _ => None,
     });
     forwarded
@@ -158,35 +192,33 @@ fn forwarded(member: &mut Member) -> Vec<(u64, String, Instant)> {
 #[test]
 fn a_proposal_expires_with_its_request() {
     let mut member = member_of(&[MEMBER, PEER]);
-    let begun = Instant::now();
+    let begun = *START;
     let after = |seconds| begun + Duration::from_secs(seconds);
-    member.set_time(begun);
     let writes = vec![proposal(1, after(7)), proposal(2, after(9)), proposal(3, after(9))];
-    member.handle(Input::Propose(writes)).unwrap();
-    member.handle(Input::ProposeConfChange(proposal(4, after(7)))).unwrap();
-    member.handle(Input::ProposeConfChange(proposal(5, after(9)))).unwrap();
-    member.handle(Input::Withdraw(RequestId(3))).unwrap();
+    member.step(begun, Event::Propose(writes)).unwrap();
+    member.step(begun, Event::ProposeConfChange(proposal(4, after(7)))).unwrap();
+    member.step(begun, Event::ProposeConfChange(proposal(5, after(9)))).unwrap();
+    member.step(begun, Event::Withdraw(RequestId(3))).unwrap();
     assert_eq!(forwarded(&mut member), [], "there is no leader");
     // The process was paused, and the leader's heartbeat arrives before the next tick.
-    member.set_time(after(7));
-    member.handle(heartbeat(PEER, 2)).unwrap();
+    member.step(after(7), heartbeat(PEER, 2)).unwrap();
     let due = after(9);
     assert_eq!(forwarded(&mut member), [(PEER, "write 2".into(), due), (PEER, "write 5".into(), due)]);
     // Proposal 6 expired while it waited in a queue of the server.
-    member.handle(Input::Propose(vec![proposal(6, after(6)), proposal(7, after(8))])).unwrap();
+    member.step(after(7), Event::Propose(vec![proposal(6, after(6)), proposal(7, after(8))])).unwrap();
     assert_eq!(forwarded(&mut member), [(PEER, "write 7".into(), after(8))]);
 }
 
 #[test]
 fn proposals_wait_for_the_successor_of_a_leader_that_is_down() {
     let mut member = member_of(&[MEMBER, PEER, THIRD]);
-    member.set_fast_failover(true);
-    member.handle(heartbeat(PEER, 2)).unwrap();
-    member.handle(Input::PeerDown(MemberId(PEER))).unwrap();
-    let later = Instant::now() + Duration::from_secs(7);
-    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    member.configure(Settings { fast_failover: true, ..SETTINGS });
+    member.step(*START, heartbeat(PEER, 2)).unwrap();
+    member.step(*START, Event::PeerDown(MemberId(PEER))).unwrap();
+    let later = *START + Duration::from_secs(7);
+    member.step(*START, Event::Propose(vec![proposal(1, later)])).unwrap();
     assert_eq!((forwarded(&mut member), member.early_term()), (vec![], 3));
-    member.handle(heartbeat(THIRD, 3)).unwrap();
+    member.step(*START, heartbeat(THIRD, 3)).unwrap();
     assert_eq!(forwarded(&mut member), [(THIRD, "write 1".into(), later)]);
 }
 
@@ -195,8 +227,8 @@ fn proposals_wait_for_the_successor_of_a_leader_that_is_down() {
 fn the_queue_limit_does_not_apply_on_a_leader() {
     let mut member = member_of(&[MEMBER]);
     settle(&mut member);
-    let due = Instant::now() + Duration::from_secs(7);
-    member.handle(Input::Propose((1..=6000).map(|id| proposal(id, due)).collect())).unwrap();
+    let due = *START + Duration::from_secs(7);
+    member.step(*START, Event::Propose((1..=6000).map(|id| proposal(id, due)).collect())).unwrap();
     assert_eq!(settle(&mut member).iter().filter(|payload| payload.starts_with(b"write")).count(), 6000);
 }
 
@@ -216,11 +248,11 @@ fn a_proposal_is_forwarded_at_once() {
         entries: vec![proto::raftpb::Entry { term: Some(1), index: Some(1), ..Default::default() }],
         ..Message::default()
     };
-    member.handle(Input::Message(append.into())).unwrap();
-    let is_write = |effect: &Effect| matches!(effect, Effect::Persist(_));
-    assert!(member.effects().iter().any(is_write), "a WAL write is in progress");
-    let later = Instant::now() + Duration::from_secs(7);
-    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    member.step(*START, Event::Message(append.into())).unwrap();
+    let is_write = |action: &Action| matches!(action, Action::Persist(_));
+    assert!(member.actions().list.iter().any(is_write), "a WAL write is in progress");
+    let later = *START + Duration::from_secs(7);
+    member.step(*START, Event::Propose(vec![proposal(1, later)])).unwrap();
     assert_eq!(forwarded(&mut member), [(PEER, "write 1".into(), later)]);
 }
 
@@ -229,37 +261,35 @@ fn a_proposal_is_forwarded_at_once() {
 #[test]
 fn old_proposals_of_peers_are_not_forwarded() {
     let mut member = member_of(&[MEMBER, PEER, THIRD]);
-    member.set_time(Instant::now());
     for leader in [None, Some(PEER)] {
         if let Some(leader) = leader {
-            member.handle(heartbeat(leader, 2)).unwrap();
+            member.step(*START, heartbeat(leader, 2)).unwrap();
         }
-        member.handle(proposal_from_third()).unwrap();
-        let effects = member.effects();
-        let is_dropped = |effect: &Effect| matches!(effect, Effect::Dropped(StepError::ProposalDropped));
-        assert!(effects.iter().any(is_dropped), "{effects:?}");
-        assert!(!effects.iter().any(|effect| matches!(effect, Effect::Forward(_))), "{effects:?}");
+        member.step(*START, proposal_from_third()).unwrap();
+        let actions = member.actions().list;
+        let is_dropped = |action: &Action| matches!(action, Action::Dropped(StepError::ProposalDropped));
+        assert!(actions.iter().any(is_dropped), "{actions:?}");
+        assert!(!actions.iter().any(|action| matches!(action, Action::Forward(_))), "{actions:?}");
     }
 }
 
 #[test]
 fn a_leadership_transfer_loses_no_proposals() {
     let mut member = member_of(&[MEMBER, PEER, THIRD]);
-    let now = Instant::now();
-    member.set_time(now);
-    member.handle(Input::Campaign).unwrap();
+    let now = *START;
+    member.step(*START, Event::Campaign).unwrap();
     settle(&mut member);
     for vote in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
-        member.handle(message(vote, PEER, 2)).unwrap();
+        member.step(*START, message(vote, PEER, 2)).unwrap();
         settle(&mut member);
     }
     assert!(member.leadership().is_leader);
-    member.handle(Input::TransferLeader(MemberId(PEER))).unwrap();
+    member.step(*START, Event::TransferLeader(MemberId(PEER))).unwrap();
     let later = now + Duration::from_secs(7);
-    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    member.step(*START, Event::Propose(vec![proposal(1, later)])).unwrap();
     assert_eq!(forwarded(&mut member), []);
-    member.handle(heartbeat(PEER, 3)).unwrap();
-    member.handle(proposal_from_third()).unwrap();
+    member.step(*START, heartbeat(PEER, 3)).unwrap();
+    member.step(*START, proposal_from_third()).unwrap();
     let soon = now + FORWARD_AFTER_TRANSFER_TIMEOUT;
     assert_eq!(forwarded(&mut member), [(PEER, "write 1".into(), later), (PEER, "other".into(), soon)]);
 }
@@ -268,17 +298,19 @@ fn a_leadership_transfer_loses_no_proposals() {
 fn a_decision_of_an_older_term_is_forgotten() {
     let mut member = leader();
     let term = member.leadership().term;
-    let decide = |term| Input::ProposeLeading { term, payloads: vec!["revoke".into()] };
-    member.handle(decide(term - 1)).unwrap();
+    let decide = |term| Event::ProposeLeading { term, payloads: vec!["revoke".into()] };
+    member.step(*START, decide(term - 1)).unwrap();
     assert!(settle(&mut member).is_empty());
-    member.handle(decide(term)).unwrap();
+    member.step(*START, decide(term)).unwrap();
     assert_eq!(settle(&mut member), ["revoke"]);
 }
 
 /// A cluster of three members. The first is the leader, and the last can be partitioned. Snapshots are held until
 /// the test delivers them.
 struct Trio {
-    members: [Member; 3],
+    members: [Machine; 3],
+    /// What the first member learns at each tick.
+    facts: Facts,
     is_partitioned: bool,
     snapshots: Vec<Message>,
     written: u64,
@@ -295,13 +327,14 @@ impl Trio {
         let member = |id| {
             let conf_state = ConfState::new(vec![MEMBER, PEER, THIRD], Vec::new());
             let log = LogState { conf_state, ..LogState::default() };
-            Member::new(Config::new(id), log, id, LogWindow::new(100, 10)).unwrap()
+            start(id, log, id)
         };
         let members = [MEMBER, PEER, THIRD].map(member);
         let disk = Arc::new(SimDisk::new());
         let options = wal::Options { segment_bytes: 1 << 16, no_sync: true };
         let mut trio = Self {
             members,
+            facts: FACTS,
             is_partitioned: false,
             snapshots: Vec::new(),
             written: 0,
@@ -310,7 +343,7 @@ impl Trio {
             appends_before_loss: usize::MAX,
             lost_entries: 0,
         };
-        trio.members[0].handle(Input::Campaign).unwrap();
+        trio.members[0].step(*START, Event::Campaign).unwrap();
         trio.exchange_messages();
         assert!(trio.members[0].leadership().is_leader);
         trio
@@ -319,20 +352,26 @@ impl Trio {
     /// Exchanges messages until there are none left.
     fn exchange_messages(&mut self) {
         loop {
-            for read in self.members[0].take_wal_reads() {
-                // A failed read shows as a further snapshot.
-                let _ = self.members[0].complete_wal_read(read.perform(&mut self.lookup));
+            let (mut sent, mut wal_reads) = (Vec::new(), Vec::new());
+            for (at, performed) in self.members.iter_mut().map(run_actions).enumerate() {
+                sent.extend(performed.sent);
+                wal_reads.extend(performed.wal_reads.into_iter().map(|read| (at, read)));
             }
-
-            let sent: Vec<_> = self.members.iter_mut().flat_map(|member| run_effects(member).1).collect();
-            if sent.is_empty() {
+            if sent.is_empty() && wal_reads.is_empty() {
                 return;
             }
+
             for message in sent {
                 match message.r#type() {
                     MessageType::MsgSnap => self.snapshots.push(message),
                     _ => self.deliver(message),
                 }
+            }
+
+            for (at, read) in wal_reads {
+                // A failed read shows as a further snapshot.
+                let completed = Box::new(read.perform(&mut self.lookup));
+                self.members[at].step(*START, Event::WalRead(completed)).unwrap();
             }
         }
     }
@@ -340,7 +379,7 @@ impl Trio {
     fn deliver(&mut self, message: Message) {
         for entry in message.entries.iter().filter(|entry| message.to() == PEER && entry.data().len() <= 1000)
         {
-            let entry = self.members[0].machine.consensus.entry(entry.index()).unwrap().clone();
+            let entry = self.members[0].consensus.entry(entry.index()).unwrap().clone();
             self.wal.append(&wal::Batch { entries: &[entry], hard_state: None }).unwrap();
         }
 
@@ -354,7 +393,7 @@ impl Trio {
 
         if !(self.is_partitioned && [message.from(), message.to()].contains(&THIRD)) {
             let to = message.to() as usize - 1;
-            self.members[to].handle(Input::Message(message.into())).unwrap();
+            self.members[to].step(*START, Event::Message(message.into())).unwrap();
         }
     }
 
@@ -363,11 +402,11 @@ impl Trio {
         let payload = bytes::Bytes::from(vec![7; bytes]);
         for _ in 0..count {
             self.written += 1;
-            let (id, deadline) = (RequestId(self.written), Instant::now() + Duration::from_secs(600));
+            let (id, deadline) = (RequestId(self.written), *START + Duration::from_secs(600));
             let proposal = Proposal { id, payload: payload.clone(), deadline };
-            self.members[0].handle(Input::Propose(vec![proposal])).unwrap();
+            self.members[0].step(*START, Event::Propose(vec![proposal])).unwrap();
             if self.written.is_multiple_of(10) {
-                self.members[0].handle(Input::Tick).unwrap();
+                self.members[0].step(*START, Event::Tick(self.facts)).unwrap();
             }
             self.exchange_messages();
         }
@@ -382,8 +421,8 @@ impl Trio {
             delivered += 1;
             assert!(delivered < 5, "the follower keeps needing snapshots");
             self.write(count, bytes);
-            let report = Input::SnapshotReport { to: MemberId(THIRD), delivered: true };
-            self.members[0].handle(report).unwrap();
+            let report = Event::SnapshotReport { to: MemberId(THIRD), delivered: true };
+            self.members[0].step(*START, report).unwrap();
             // Writes continue while the follower installs the snapshot.
             self.is_partitioned = true;
             self.write(count, bytes);
@@ -420,9 +459,9 @@ fn a_lagging_follower_needs_at_most_one_snapshot_under_load() {
 fn a_large_database_makes_the_leader_retain_more_entries() {
     for (database_bytes, retains_all) in [(0, false), (1 << 30, true)] {
         let mut trio = Trio::start();
-        trio.members[0].set_database_bytes(database_bytes);
+        trio.facts.database_bytes = database_bytes;
         trio.write(80, 1 << 20);
-        assert_eq!(trio.members[0].machine.consensus.first_index() == 1, retains_all);
+        assert_eq!(trio.members[0].consensus.first_index() == 1, retains_all);
     }
 }
 
@@ -431,10 +470,10 @@ fn an_entry_is_local_work_until_it_is_applied() {
     let mut member = leader();
     assert_eq!((member.has_local_work(), member.unapplied_bytes()), (false, 0));
 
-    member.handle(Input::Propose(vec![proposal(1, Instant::now() + Duration::from_secs(7))])).unwrap();
-    for effect in member.effects() {
-        if let Effect::Persist(write) | Effect::Write(write) = effect {
-            member.handle(Input::Persisted(write.number)).unwrap();
+    member.step(*START, Event::Propose(vec![proposal(1, *START + Duration::from_secs(7))])).unwrap();
+    for action in member.actions().list {
+        if let Action::Persist(write) | Action::PersistCommit(write) | Action::Write(write) = action {
+            member.step(*START, Event::Persisted(write.number)).unwrap();
         }
     }
     assert!(member.has_local_work(), "the entry is committed");

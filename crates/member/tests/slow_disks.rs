@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use env::{Random, SeededRandom};
-use member::{Config, Effect, Input, LogState, LogWindow, Member, Proposal, TransferReason};
+use member::machine::{Action, Event, Facts, Machine, Settings};
+use member::{Config, DEFAULT_LEADER_PRIORITY, LogState, LogWindow, Proposal, TransferReason};
 use prost::Message as _;
 use proto::raftpb::{ConfChange, ConfChangeType, Message, MessageType};
 use types::{ConfState, EntryKind, LeaseId, MemberId, RequestId};
@@ -17,8 +18,28 @@ const SECOND: u64 = 1000;
 const FAST: u64 = 25;
 const LIMIT: u64 = 64 << 20;
 
+const SETTINGS: Settings = Settings {
+    heartbeat: Duration::from_millis(TICK),
+    fast_failover: false,
+    max_unsynced_bytes: LIMIT,
+    abstains_through: None,
+};
+const FACTS: Facts = Facts {
+    database_bytes: 0,
+    max_catch_up_bytes: 0,
+    leader_priority: DEFAULT_LEADER_PRIORITY,
+    is_quarantined: false,
+    is_frozen: false,
+    unreachable_voters: 0,
+};
+
 struct Node {
-    member: Member,
+    member: Machine,
+    /// What the member learns at each tick.
+    facts: Facts,
+    durable_index: u64,
+    /// For how long leases were paused since a test last asked.
+    lease_pause: Duration,
     /// The range of the time that an fsync takes.
     sync_time: (u64, u64),
     stalled_until: u64,
@@ -65,11 +86,14 @@ impl Cluster {
                 conf_state: ConfState::new((1..=size).collect(), Vec::new()),
                 ..LogState::default()
             };
-            let mut member = Member::new(Config::new(id), log, id, LogWindow::new(500, 50)).unwrap();
-            member.set_max_unsynced_bytes(limit);
+            let mut member = Machine::new(Config::new(id), log, id, LogWindow::new(500, 50)).unwrap();
+            member.configure(Settings { max_unsynced_bytes: limit, ..SETTINGS });
             let (sync_time, reads) = ((1, 2), Vec::new());
             Node {
                 member,
+                facts: FACTS,
+                durable_index: 0,
+                lease_pause: Duration::ZERO,
                 sync_time,
                 stalled_until: 0,
                 syncing: None,
@@ -99,7 +123,7 @@ impl Cluster {
             ignores_receipts: false,
             cut_links: Vec::new(),
         };
-        cluster.input(0, Input::Campaign);
+        cluster.input(0, Event::Campaign);
         cluster.idle(SECOND / 2);
         assert_eq!(cluster.leader(), Some(0));
         cluster
@@ -117,13 +141,21 @@ impl Cluster {
         self.nodes[at].stalled_until = self.now + length;
     }
 
-    fn input(&mut self, at: usize, input: Input) {
+    fn time(&self) -> Instant {
+        self.began + Duration::from_millis(self.now)
+    }
+
+    fn input(&mut self, at: usize, event: Event) {
+        let now = self.time();
         let node = &mut self.nodes[at];
-        node.member.set_time(self.began + Duration::from_millis(self.now));
-        node.member.handle(input).unwrap();
-        for effect in node.member.effects() {
-            self.perform(at, effect);
+        node.member.step(now, event).unwrap();
+
+        let actions = node.member.actions();
+        node.durable_index = actions.durable_index;
+        for action in actions.list {
+            self.perform(at, action);
         }
+
         let node = &mut self.nodes[at];
         for (_, id) in node.reads.extract_if(.., |(index, _)| *index <= node.applied) {
             let took = self.reads.remove(&id).map_or(0, |(_, started)| self.now - started);
@@ -131,14 +163,17 @@ impl Cluster {
         }
     }
 
-    fn perform(&mut self, at: usize, effect: Effect) {
-        match effect {
-            Effect::Persist(write) | Effect::Write(write) => self.nodes[at].last_write = Some(write.number),
-            Effect::Send(messages) => self.network.extend(messages),
-            Effect::Forward(forwarded) => self.network.extend(forwarded.messages),
-            Effect::ReadReady(read) => self.nodes[at].reads.push((read.index, read.ctx)),
-            Effect::Transferring(transfer) => self.transfers.push(transfer.reason),
-            Effect::Apply(entries) => {
+    fn perform(&mut self, at: usize, action: Action) {
+        let now = self.time();
+        match action {
+            Action::Persist(write) | Action::PersistCommit(write) | Action::Write(write) => {
+                self.nodes[at].last_write = Some(write.number)
+            }
+            Action::Send(messages) => self.network.extend(messages),
+            Action::Forward(forwarded) => self.network.extend(forwarded.messages),
+            Action::ReadReady(read) => self.nodes[at].reads.push((read.index, read.ctx)),
+            Action::Transferring(transfer) => self.transfers.push(transfer.reason),
+            Action::Apply(entries) => {
                 for entry in &entries {
                     assert_eq!(
                         entry.index,
@@ -148,7 +183,7 @@ impl Cluster {
                     self.nodes[at].applied = entry.index;
                     if entry.kind == EntryKind::ConfChange {
                         let change = ConfChange::decode(entry.data.clone()).unwrap();
-                        self.nodes[at].member.handle(Input::ConfChangeApplied(change)).unwrap();
+                        self.nodes[at].member.step(now, Event::ConfChangeApplied(change)).unwrap();
                     }
                     let id = entry.data.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
                     if let Some(&(_, started)) = self.writes.get(&id).filter(|(node, _)| *node == at) {
@@ -157,15 +192,19 @@ impl Cluster {
                     }
                 }
                 let node = &mut self.nodes[at];
-                node.member.handle(Input::Applied(node.applied)).unwrap();
+                node.member.step(now, Event::Applied(node.applied)).unwrap();
             }
             // Like the server, repeat the pending ReadIndex requests when the leader changes.
-            Effect::Leadership(_) => {
+            Action::Leadership(_) => {
                 for (id, _) in self.reads.iter().filter(|(_, (node, _))| *node == at) {
-                    self.nodes[at].member.handle(Input::ReadIndex(*id)).unwrap();
+                    self.nodes[at].member.step(now, Event::ReadIndex(*id)).unwrap();
                 }
             }
-            Effect::OnlyMember(_) | Effect::Dropped(_) => {}
+            Action::PauseLeases => self.nodes[at].lease_pause += SETTINGS.heartbeat,
+            Action::ReadWal(_) | Action::WalReadFailed(_) => {
+                panic!("no entries are kept in the WAL for followers")
+            }
+            Action::OnlyMember(_) | Action::Dropped(_) | Action::QuorumHeard(_) => {}
         }
     }
 
@@ -189,14 +228,14 @@ impl Cluster {
                 && !self.cut_links.contains(&(from, to))
             {
                 self.nodes[to].received_entries += message.entries.len();
-                self.input(to, Input::Message(message.into()));
+                self.input(to, Event::Message(message.into()));
             }
         }
         for at in 0..self.nodes.len() {
             let (node, now) = (&mut self.nodes[at], self.now);
             if let Some((number, _)) = node.syncing.take_if(|(_, done)| now >= node.stalled_until.max(*done))
             {
-                self.input(at, Input::Persisted(number));
+                self.input(at, Event::Persisted(number));
             }
             let node = &mut self.nodes[at];
             if node.syncing.is_none()
@@ -206,7 +245,7 @@ impl Cluster {
                 node.syncing = Some((number, now + least + self.random.below(most - least + 1)));
             }
             if (now + 13 * at as u64).is_multiple_of(TICK) {
-                self.input(at, Input::Tick);
+                self.input(at, Event::Tick(self.nodes[at].facts));
             }
         }
     }
@@ -231,8 +270,8 @@ impl Cluster {
                 let proposal = self.proposal(payload);
                 self.writes.insert(id, (at, self.now));
                 self.reads.insert(id, (at, self.now));
-                self.input(at, Input::Propose(vec![proposal]));
-                self.input(at, Input::ReadIndex(id));
+                self.input(at, Event::Propose(vec![proposal]));
+                self.input(at, Event::ReadIndex(id));
             }
             self.idle(interval);
         }
@@ -252,7 +291,7 @@ impl Cluster {
     }
 
     fn take_lease_pause(&mut self, at: usize) -> Duration {
-        self.nodes[at].member.take_lease_pause(Duration::from_millis(TICK))
+        std::mem::take(&mut self.nodes[at].lease_pause)
     }
 
     /// Checks that every request has been answered within `limit` ms, without any snapshot.
@@ -277,7 +316,7 @@ impl Cluster {
         let last = self.nodes.iter().map(|node| node.member.progress().log.1).max().unwrap();
         for node in &self.nodes {
             assert_eq!(
-                (node.applied, node.member.durable_index(), node.member.is_blocked_by_wal()),
+                (node.applied, node.durable_index, node.member.is_blocked_by_wal()),
                 (last, last, false)
             );
         }
@@ -290,12 +329,12 @@ impl Cluster {
 fn a_stalled_leader_delays_no_request_and_transfers_leadership() {
     for size in [3, 5] {
         let mut cluster = Cluster::start(size, LIMIT);
-        let (term, durable) = (cluster.term(), cluster.nodes[0].member.durable_index());
+        let (term, durable) = (cluster.term(), cluster.nodes[0].durable_index);
         cluster.stall(0, 10 * SECOND);
         cluster.load(&[0, 1, 2], 7, 1500);
         assert_eq!(cluster.leader(), Some(0), "the stall may still be short");
         cluster.load(&[0, 1, 2], 7, 8000);
-        assert_eq!(cluster.nodes[0].member.durable_index(), durable);
+        assert_eq!(cluster.nodes[0].durable_index, durable);
         cluster.load(&[0, 1, 2], 7, 2000);
         cluster.assert_answered_within(FAST);
         assert_eq!((cluster.term(), &cluster.transfers[..]), (term + 1, &[TransferReason::SlowDisk][..]));
@@ -446,7 +485,7 @@ fn a_stalled_leader_stays_if_the_quorum_needs_it() {
 #[test]
 fn a_stalled_leader_skips_a_member_that_is_down() {
     let mut cluster = Cluster::start(5, LIMIT);
-    cluster.nodes[4].member.set_leader_priority(9);
+    cluster.nodes[4].facts.leader_priority = 9;
     cluster.idle(SECOND);
     cluster.nodes[4].is_partitioned = true;
     cluster.stall(0, 10 * SECOND);
@@ -471,7 +510,7 @@ fn at_the_limit_a_member_takes_no_more_entries_and_reports_the_stall() {
             "{}",
             member.unsynced_bytes()
         );
-        assert!(member.progress().log.1 - member.durable_index() < 100);
+        assert!(member.progress().log.1 - cluster.nodes[stalled].durable_index < 100);
         cluster.assert_converges();
     }
 }
@@ -484,7 +523,7 @@ fn a_membership_change_waits_for_the_local_disk() {
     cluster.assert_answered_within(FAST);
     let applied = cluster.nodes[1].applied;
     let change = cluster.proposal(ConfChange::default().encode_to_vec());
-    cluster.input(0, Input::ProposeConfChange(change));
+    cluster.input(0, Event::ProposeConfChange(change));
     cluster.load(&[0], 10, 1500);
     assert_eq!((cluster.nodes[1].applied, cluster.nodes[1].member.is_blocked_by_wal()), (applied, true));
     cluster.assert_converges();
@@ -498,7 +537,7 @@ fn a_leader_that_is_blocked_by_an_entry_that_it_did_not_sample_transfers_leaders
     cluster.load(&[0], 10, 10);
     cluster.stall(0, 10 * SECOND);
     let change = cluster.proposal(ConfChange::default().encode_to_vec());
-    cluster.input(0, Input::ProposeConfChange(change));
+    cluster.input(0, Event::ProposeConfChange(change));
     cluster.idle(2 * SECOND);
     assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
     assert!(cluster.leader().is_some_and(|leader| leader != 0));
@@ -509,7 +548,7 @@ fn a_short_stall_during_a_membership_change_causes_no_refusal_and_no_transfer() 
     let mut cluster = Cluster::start(3, LIMIT);
     cluster.stall(0, 950);
     let change = cluster.proposal(ConfChange::default().encode_to_vec());
-    cluster.input(0, Input::ProposeConfChange(change));
+    cluster.input(0, Event::ProposeConfChange(change));
     for _ in 0..200 {
         cluster.load(&[0], 10, 10);
         assert!(!cluster.nodes[0].member.is_blocked_by_wal());
@@ -521,11 +560,11 @@ fn a_short_stall_during_a_membership_change_causes_no_refusal_and_no_transfer() 
 #[test]
 fn a_quarantined_member_is_not_preferred() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[1].member.set_leader_priority(3);
-    cluster.nodes[1].member.set_quarantined(true);
+    cluster.nodes[1].facts.leader_priority = 3;
+    cluster.nodes[1].facts.is_quarantined = true;
     cluster.idle(20 * SECOND);
     assert_eq!(cluster.leader(), Some(0));
-    cluster.nodes[1].member.set_quarantined(false);
+    cluster.nodes[1].facts.is_quarantined = false;
     cluster.idle(SECOND);
     assert_eq!(cluster.leader(), Some(1));
 }
@@ -533,8 +572,8 @@ fn a_quarantined_member_is_not_preferred() {
 #[test]
 fn leadership_moves_to_the_highest_priority_and_stays_there() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[1].member.set_leader_priority(3);
-    cluster.nodes[2].member.set_leader_priority(2);
+    cluster.nodes[1].facts.leader_priority = 3;
+    cluster.nodes[2].facts.leader_priority = 2;
     cluster.load(&[0, 1, 2], 20, 30 * SECOND);
     cluster.assert_answered_within(FAST);
     assert_eq!((cluster.leader(), &cluster.transfers[..]), (Some(1), &[TransferReason::Priority][..]));
@@ -543,8 +582,8 @@ fn leadership_moves_to_the_highest_priority_and_stays_there() {
 #[test]
 fn a_member_with_priority_zero_leads_only_if_no_other_can() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[0].member.set_leader_priority(0);
-    cluster.nodes[1].member.set_leader_priority(0);
+    cluster.nodes[0].facts.leader_priority = 0;
+    cluster.nodes[1].facts.leader_priority = 0;
     cluster.nodes[2].is_partitioned = true;
     cluster.idle(20 * SECOND);
     assert_eq!((cluster.leader(), cluster.transfers.len()), (Some(0), 0));
@@ -556,7 +595,7 @@ fn a_member_with_priority_zero_leads_only_if_no_other_can() {
 #[test]
 fn slowness_overrides_priority() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[0].member.set_leader_priority(5);
+    cluster.nodes[0].facts.leader_priority = 5;
     cluster.nodes[0].sync_time = (70, 80);
     cluster.load(&[1], 50, 60 * SECOND);
     assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
@@ -571,7 +610,7 @@ fn slowness_overrides_priority() {
 #[test]
 fn a_preferred_member_stays_demoted_for_ten_minutes_after_its_disk_has_recovered() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[0].member.set_leader_priority(5);
+    cluster.nodes[0].facts.leader_priority = 5;
     cluster.stall(0, 3 * SECOND);
     cluster.load(&[1], TICK, 3 * SECOND);
 
@@ -590,7 +629,7 @@ fn stalled_followers_stop_asking_for_entries_that_nobody_can_commit() {
     for _ in 0..900 {
         let before = cluster.nodes[1].received_entries;
         let proposal = cluster.proposal(vec![0; 8]);
-        cluster.input(0, Input::Propose(vec![proposal]));
+        cluster.input(0, Event::Propose(vec![proposal]));
         cluster.step();
         appends += usize::from(cluster.nodes[1].received_entries > before);
     }
@@ -614,7 +653,7 @@ fn a_leader_sends_heartbeats_while_its_quorum_check_waits() {
 #[test]
 fn failed_transfers_back_off() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[1].member.set_leader_priority(2);
+    cluster.nodes[1].facts.leader_priority = 2;
     for _ in 0..120 * SECOND {
         cluster.network.retain(|message| message.r#type() != MessageType::MsgTimeoutNow);
         cluster.step();
@@ -630,7 +669,7 @@ fn failed_transfers_back_off() {
 #[test]
 fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[1].member.set_leader_priority(2);
+    cluster.nodes[1].facts.leader_priority = 2;
     cluster.nodes[1].loses_elections = true;
     cluster.idle(1200 * SECOND);
     let early = cluster.transfers.len();
@@ -643,7 +682,7 @@ fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
     // The successful transfer has reset the backoff on both other members.
     cluster.idle(60 * SECOND);
     for other in [0, 2] {
-        cluster.input(1, Input::TransferLeader(MemberId(other as u64 + 1)));
+        cluster.input(1, Event::TransferLeader(MemberId(other as u64 + 1)));
         cluster.idle(SECOND);
         assert_eq!(cluster.leader(), Some(other));
         cluster.idle(15 * SECOND);
@@ -654,7 +693,7 @@ fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
 #[test]
 fn a_stalled_leader_transfers_leadership_although_all_targets_have_failed_before() {
     let mut cluster = Cluster::start(3, 0);
-    cluster.nodes[0].member.set_leader_priority(0);
+    cluster.nodes[0].facts.leader_priority = 0;
     for _ in 0..300 * SECOND {
         cluster.network.retain(|message| message.r#type() != MessageType::MsgTimeoutNow);
         cluster.step();
@@ -668,7 +707,7 @@ fn a_stalled_leader_transfers_leadership_although_all_targets_have_failed_before
 #[test]
 fn transfers_to_a_member_that_fails_soon_after_each_election_back_off() {
     let mut cluster = Cluster::start(3, LIMIT);
-    cluster.nodes[1].member.set_leader_priority(2);
+    cluster.nodes[1].facts.leader_priority = 2;
     for _ in 0..120 {
         cluster.idle(10 * SECOND);
         if cluster.leader() == Some(1) {
@@ -774,8 +813,8 @@ fn a_leader_does_not_transfer_leadership_while_a_link_between_followers_is_broke
         let mut cluster = Cluster::start(3, LIMIT);
         cluster.cut_links = vec![(1, 2), (2, 1)];
         // Node 2 reports nothing, like an etcd member.
-        cluster.nodes[1].member.set_unreachable_voters(1);
-        cluster.nodes[0].member.set_leader_priority(priority);
+        cluster.nodes[1].facts.unreachable_voters = 1;
+        cluster.nodes[0].facts.leader_priority = priority;
         cluster.nodes[0].sync_time = (sync_time, sync_time);
 
         cluster.load(&[0, 1, 2], TICK, 10 * SECOND);
@@ -784,7 +823,7 @@ fn a_leader_does_not_transfer_leadership_while_a_link_between_followers_is_broke
 
         // A member that is down for everyone is no obstacle.
         cluster.cut_links.clear();
-        cluster.nodes[0].member.set_unreachable_voters(1);
+        cluster.nodes[0].facts.unreachable_voters = 1;
         cluster.load(&[0], TICK, 10 * SECOND);
         assert_eq!(cluster.transfers.len(), 1, "fsyncs of {sync_time} ms");
     }
@@ -809,7 +848,7 @@ fn a_leader_transfers_leadership_although_an_earlier_commit_was_slow() {
         cluster.stall(0, 60 * SECOND);
         if changes_membership {
             let change = cluster.proposal(ConfChange::default().encode_to_vec());
-            cluster.input(0, Input::ProposeConfChange(change));
+            cluster.input(0, Event::ProposeConfChange(change));
         }
 
         cluster.load(&[1], 50, 2900);
@@ -858,8 +897,8 @@ fn an_election_finishes_although_an_fsync_takes_longer_than_the_election_timeout
             cluster.nodes[0].is_partitioned = true;
             for at in 1..size as usize {
                 cluster.nodes[at].sync_time = (sync_time, sync_time + 20);
-                cluster.nodes[at].member.set_fast_failover(is_reported_down);
-                cluster.input(at, Input::PeerDown(MemberId(1)));
+                cluster.nodes[at].member.configure(Settings { fast_failover: is_reported_down, ..SETTINGS });
+                cluster.input(at, Event::PeerDown(MemberId(1)));
             }
 
             let took = cluster.time_until_write(1);
@@ -881,16 +920,16 @@ fn a_leader_stays_while_its_followers_wait_for_equally_slow_disks() {
 fn successors_are_ranked_by_contact_quarantine_lag_and_priority() {
     let mut cluster = Cluster::start(7, LIMIT);
     for (node, priority) in cluster.nodes.iter_mut().zip([9, 2, 1, 0, 8, 8, 8]) {
-        node.member.set_leader_priority(priority);
+        node.facts.leader_priority = priority;
     }
     cluster.stall(4, 60 * SECOND);
-    cluster.nodes[5].member.set_quarantined(true);
+    cluster.nodes[5].facts.is_quarantined = true;
     cluster.nodes[6].is_partitioned = true;
 
     cluster.load(&[0], 50, SECOND);
     assert_eq!(cluster.nodes[0].member.successors(), [2, 3, 4, 5, 6, 7].map(MemberId));
 
-    cluster.input(0, Input::TransferLeader(MemberId(2)));
+    cluster.input(0, Event::TransferLeader(MemberId(2)));
     cluster.idle(TICK);
     assert_eq!(cluster.nodes[0].member.successors(), [], "it no longer leads");
     assert_eq!(cluster.nodes[1].member.successors(), [], "it knows no priorities yet");
@@ -903,16 +942,16 @@ fn a_removed_or_stalled_leader_avoids_a_quarantined_member_and_priority_zero() {
     for (avoided, expected) in [(1, 2), (2, 1)] {
         for (is_quarantined, is_removed) in [(false, false), (false, true), (true, false), (true, true)] {
             let mut cluster = Cluster::start(3, LIMIT);
-            cluster.nodes[avoided].member.set_leader_priority(0);
-            cluster.nodes[avoided].member.set_quarantined(is_quarantined);
-            cluster.nodes[expected].member.set_leader_priority(u32::from(!is_quarantined));
+            cluster.nodes[avoided].facts.leader_priority = 0;
+            cluster.nodes[avoided].facts.is_quarantined = is_quarantined;
+            cluster.nodes[expected].facts.leader_priority = u32::from(!is_quarantined);
             cluster.idle(SECOND);
 
             if is_removed {
                 let r#type = Some(ConfChangeType::ConfChangeRemoveNode.into());
                 let change = ConfChange { r#type, node_id: Some(1), ..ConfChange::default() };
                 let change = cluster.proposal(change.encode_to_vec());
-                cluster.input(0, Input::ProposeConfChange(change));
+                cluster.input(0, Event::ProposeConfChange(change));
                 cluster.idle(2 * TICK + FAST);
                 assert_eq!(cluster.leader(), Some(0), "the followers must learn of the removal first");
                 cluster.idle(2 * TICK);

@@ -7,7 +7,8 @@ use backend::{Backend, View};
 use env::Disk;
 use gotext::size;
 use lease::Lessor;
-use member::{LogState, LogWindow, Member};
+use member::machine::Machine;
+use member::{LogState, LogWindow};
 use membership::{Cluster, ConfChange};
 use mvcc::Store;
 use prost::Message;
@@ -36,7 +37,7 @@ pub struct Parts {
     /// Applies committed entries.
     pub applier: Applier,
     /// The member's Raft state machine.
-    pub member: Member,
+    pub member: Machine,
     /// The open WAL.
     pub wal: Wal,
     /// Whether the WAL is unchanged since a restore from a backup, which means that the member has not run since the
@@ -198,7 +199,7 @@ fn start_raft(
     id: MemberId,
     state: LogState,
     applied: u64,
-) -> Result<Member, Error> {
+) -> Result<Machine, Error> {
     let mut config = member::Config {
         election_ticks: options.election_ticks as usize,
         pre_vote: options.pre_vote,
@@ -213,7 +214,7 @@ fn start_raft(
         config.max_inflight = config.max_inflight.min(memory.max_inflight);
         window = window.limited_to(memory.log_bytes as u64, memory.catch_up_bytes as u64);
     }
-    Ok(Member::new(config, state, options.seed, window)?)
+    Ok(Machine::new(config, state, options.seed, window)?)
 }
 
 /// Returns whether `etcdutl auth` may have changed the database since `snapshot`. Another member would not reach this

@@ -8,7 +8,7 @@ const BYTES: usize = 1000;
 fn during_transfer(max_wal_bytes: u64) -> Trio {
     let mut trio = Trio::start();
     trio.members[0].limit_log_window(32_000, 64_000);
-    trio.members[0].set_max_catch_up_bytes(max_wal_bytes);
+    trio.facts.max_catch_up_bytes = max_wal_bytes;
 
     trio.is_partitioned = true;
     tick(&mut trio, 30);
@@ -22,14 +22,14 @@ fn during_transfer(max_wal_bytes: u64) -> Trio {
 
 fn tick(trio: &mut Trio, count: usize) {
     for _ in 0..count {
-        trio.members[0].handle(Input::Tick).unwrap();
+        trio.members[0].step(*START, Event::Tick(trio.facts)).unwrap();
         trio.exchange_messages();
     }
 }
 
 fn finish_transfer(trio: &mut Trio) {
     let snapshot = trio.snapshots.pop().unwrap();
-    trio.members[0].handle(Input::SnapshotReport { to: MemberId(THIRD), delivered: true }).unwrap();
+    trio.members[0].step(*START, Event::SnapshotReport { to: MemberId(THIRD), delivered: true }).unwrap();
     trio.deliver(snapshot);
 }
 
@@ -84,8 +84,8 @@ fn the_wal_is_released_if_a_follower_answers_heartbeats_but_makes_no_progress() 
 #[test]
 fn a_former_leader_keeps_nothing() {
     let mut trio = during_transfer(u64::MAX);
-    for input in [Input::TransferLeader(MemberId(PEER)), Input::Tick] {
-        trio.members[0].handle(input).unwrap();
+    for event in [Event::TransferLeader(MemberId(PEER)), Event::Tick(trio.facts)] {
+        trio.members[0].step(*START, event).unwrap();
         trio.exchange_messages();
     }
     assert_eq!(trio.members[0].catch_up(), crate::catch_up::CatchUp::default());
@@ -94,7 +94,7 @@ fn a_former_leader_keeps_nothing() {
 #[test]
 fn a_follower_falls_behind_by_no_more_than_the_size_of_a_snapshot() {
     let mut trio = during_transfer(u64::MAX);
-    trio.members[0].set_database_bytes(100_000);
+    trio.facts.database_bytes = 100_000;
     trio.catch_up(0, BYTES);
 
     trio.appends_before_loss = 0;
@@ -120,7 +120,7 @@ fn a_rejection_that_receipts_have_overtaken_causes_no_snapshot() {
         };
 
         trio.appends_before_loss = 0;
-        trio.members[0].handle(Input::PeerUnreachable(MemberId(THIRD))).unwrap();
+        trio.members[0].step(*START, Event::PeerUnreachable(MemberId(THIRD))).unwrap();
         for _ in 0..receipts {
             trio.write(writes_per_receipt, 100);
             trio.deliver(from_follower(&trio, MessageType::MsgHeartbeatResp));

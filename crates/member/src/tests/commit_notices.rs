@@ -3,7 +3,6 @@
 use proto::raftpb::Entry;
 
 use super::*;
-use crate::machine::{Action, Event, Machine, Settings};
 
 const TERM: u64 = 1;
 
@@ -13,29 +12,24 @@ fn follower(is_waived: bool) -> Machine {
     let heartbeat = Message { r#type: Some(MessageType::MsgHeartbeat.into()), ..append(0, 0..0, 0) };
     let vote = is_waived.then(|| sent_heartbeat().vote());
     for message in [Message { vote, ..heartbeat }, append(0, 1..3, 0)] {
-        member.handle(Input::Message(message.into())).unwrap();
+        member.step(*START, Event::Message(message.into())).unwrap();
     }
     settle(&mut member);
 
-    let heartbeat = Duration::from_millis(100);
-    member.into_machine(Settings {
-        heartbeat,
-        fast_failover: true,
-        max_unsynced_bytes: 1 << 20,
-        abstains_through: None,
-    })
+    member.configure(Settings { fast_failover: true, max_unsynced_bytes: 1 << 20, ..SETTINGS });
+    member
 }
 
 fn sent_heartbeat() -> Message {
     let mut leader = member_of(&[MEMBER, PEER]);
-    leader.handle(Input::Campaign).unwrap();
+    leader.step(*START, Event::Campaign).unwrap();
     for vote in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
         settle(&mut leader);
-        leader.handle(message(vote, PEER, TERM + 1)).unwrap();
+        leader.step(*START, message(vote, PEER, TERM + 1)).unwrap();
     }
 
-    leader.handle(Input::Tick).unwrap();
-    let sent = run_effects(&mut leader).1;
+    leader.step(*START, Event::Tick(FACTS)).unwrap();
+    let sent = run_actions(&mut leader).sent;
     sent.into_iter().find(|message| message.r#type() == MessageType::MsgHeartbeat).unwrap()
 }
 
@@ -57,7 +51,7 @@ fn append(after: u64, entries: std::ops::Range<u64>, commit: u64) -> Message {
 
 /// Returns the names of the writes and responses that follow `event`.
 fn outcome(machine: &mut Machine, event: Event) -> Vec<String> {
-    machine.step(Instant::now(), event).unwrap();
+    machine.step(*START, event).unwrap();
     let response =
         |message: Message| format!("{} {}", if message.reject() { "reject" } else { "ack" }, message.index());
     let names = machine.actions().list.into_iter().flat_map(|action| match action {

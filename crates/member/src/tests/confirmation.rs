@@ -2,21 +2,11 @@
 
 use super::*;
 use crate::confirmation::Confirmation;
-use crate::machine::{Action, Event, Facts, Machine, Settings};
 
 const TERM: u64 = 2;
-const FACTS: Facts = Facts {
-    database_bytes: 0,
-    max_catch_up_bytes: 0,
-    leader_priority: DEFAULT_LEADER_PRIORITY,
-    is_quarantined: false,
-    is_frozen: false,
-    unreachable_voters: 0,
-};
 
 struct Leader {
     machine: Machine,
-    start: Instant,
     /// What the followers answer.
     response: Message,
 }
@@ -25,33 +15,31 @@ impl Leader {
     /// Returns a leader that heard from all its followers at time 0.
     fn of(voters: &[u64]) -> Self {
         let mut member = member_of(voters);
-        member.handle(Input::Campaign).unwrap();
+        member.step(*START, Event::Campaign).unwrap();
         for vote in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
             for voter in &voters[1..] {
                 settle(&mut member);
-                member.handle(message(vote, *voter, TERM)).unwrap();
+                member.step(*START, message(vote, *voter, TERM)).unwrap();
             }
         }
-        member.handle(Input::Tick).unwrap();
+        member.step(*START, Event::Tick(FACTS)).unwrap();
         settle(&mut member);
 
-        let heartbeat = Duration::from_millis(100);
-        let settings =
-            Settings { heartbeat, fast_failover: true, max_unsynced_bytes: 0, abstains_through: None };
+        member.configure(Settings { fast_failover: true, ..SETTINGS });
         let response = Message {
             r#type: Some(MessageType::MsgHeartbeatResp.into()),
             to: Some(MEMBER),
             term: Some(TERM),
             ..Message::default()
         };
-        let mut leader = Self { machine: member.into_machine(settings), start: Instant::now(), response };
+        let mut leader = Self { machine: member, response };
         assert_eq!(leader.hear(&voters[1..], 0), None);
         leader
     }
 
     /// Delivers responses and a tick, and returns the time of the resulting confirmation.
     fn hear(&mut self, peers: &[u64], millis: u64) -> Option<u128> {
-        let now = self.start + Duration::from_millis(millis);
+        let now = *START + Duration::from_millis(millis);
         for peer in peers {
             let response = Message { from: Some(*peer), ..self.response.clone() };
             self.machine.step(now, Event::Message(response.into())).unwrap();
@@ -59,7 +47,7 @@ impl Leader {
 
         self.machine.step(now, Event::Tick(FACTS)).unwrap();
         self.machine.actions().list.into_iter().find_map(|action| match action {
-            Action::QuorumHeard(heard) => Some((heard.at - self.start).as_millis()),
+            Action::QuorumHeard(heard) => Some((heard.at - *START).as_millis()),
             _ => None,
         })
     }
@@ -104,7 +92,7 @@ fn responses_that_may_be_older_than_a_successor_confirm_nothing() {
     assert_eq!(leader.hear(&[2], 2400), Some(2300), "of another term");
 
     leader.response.term = Some(TERM);
-    leader.machine.handle(Event::TransferLeader(MemberId(3))).unwrap();
+    leader.machine.step(*START + Duration::from_millis(2400), Event::TransferLeader(MemberId(3))).unwrap();
     assert_eq!(leader.hear(&[2], 2500), Some(2300), "during a transfer");
 }
 
@@ -113,7 +101,7 @@ fn a_stalled_local_disk_excuses_slow_followers_but_not_a_pause_of_the_leader() {
     let after_silence = |is_paused: bool, end: u64| {
         let mut leader = Leader::of(&[1, 2, 3]);
         let never_written = Event::ProposeLeading { term: TERM, payloads: vec!["entry".into()] };
-        leader.machine.handle(never_written).unwrap();
+        leader.machine.step(*START, never_written).unwrap();
         for millis in (100..=1500).step_by(100) {
             leader.hear(&[2, 3], millis);
         }
@@ -133,10 +121,10 @@ fn a_stalled_local_disk_excuses_slow_followers_but_not_a_pause_of_the_leader() {
 #[test]
 fn among_members_that_answer_before_their_fsync_only_read_index_confirms() {
     let mut follower = member_of(&[1, 2, 3]);
-    follower.set_max_unsynced_bytes(1);
-    follower.handle(heartbeat(PEER, 1)).unwrap();
-    let sent = follower.effects().into_iter().find_map(|effect| match effect {
-        Effect::Send(mut messages) => messages.pop(),
+    follower.configure(Settings { max_unsynced_bytes: 1, ..SETTINGS });
+    follower.step(*START, heartbeat(PEER, 1)).unwrap();
+    let sent = follower.actions().list.into_iter().find_map(|action| match action {
+        Action::Send(mut messages) => messages.pop(),
         _ => None,
     });
 

@@ -69,7 +69,7 @@ impl Backlog {
         self.full_bytes.store(shares.full_bytes(), Relaxed);
     }
 
-    /// Publishes the state of the Raft thread; see [`member::Member::has_local_work`].
+    /// Publishes the state of the Raft thread; see [`member::machine::Machine::has_local_work`].
     pub(crate) fn update(&self, unapplied_bytes: u64, has_local_work: bool) {
         self.unapplied_bytes.store(unapplied_bytes, Relaxed);
         self.has_local_work.store(has_local_work, Relaxed);

@@ -105,7 +105,7 @@ impl Progress {
         self.raft.is_blocked_by_wal.load(Relaxed)
     }
 
-    /// Returns [`member::Member::successors`] as of the last tick or change of leadership.
+    /// Returns [`member::machine::Machine::successors`] as of the last tick or change of leadership.
     pub(crate) fn successors(&self) -> Vec<MemberId> {
         self.raft.successors.lock().clone()
     }

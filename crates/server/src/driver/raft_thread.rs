@@ -15,8 +15,8 @@ use consensus::StepError;
 use datadir::admission::LostEntries;
 use env::Random;
 use env::real::OsRandom;
-use member::machine::{Action, Actions, Event, Facts, Settings};
-use member::{Member, Transfer, TransferReason};
+use member::machine::{Action, Actions, Event, Facts};
+use member::{Transfer, TransferReason};
 use parking_lot::{Mutex, MutexGuard};
 use types::{Entry, MemberId};
 
@@ -43,7 +43,7 @@ const FEW_ENTRIES: usize = 8;
 /// What the Raft thread starts with.
 pub struct RaftThread {
     /// The member's Raft state machine, which does no I/O.
-    pub member: Member,
+    pub member: member::machine::Machine,
     /// The queue of inputs.
     pub inputs: Receiver<Input>,
     /// The WAL writer. This thread writes the WAL itself while the member has no peers.
@@ -56,7 +56,6 @@ pub struct RaftThread {
     pub transport: peer::Transport,
     /// Counts the queued peer messages.
     pub inbox: Arc<Inbox>,
-    pub(crate) settings: Settings,
     pub(crate) leader_priority: u32,
     /// Whether the data were ever restored or forced.
     pub(crate) is_recovered: bool,
@@ -78,7 +77,7 @@ impl RaftThread {
     /// Runs until it is asked to stop or a fatal error occurs.
     pub fn run(self) {
         let raft_loop = RaftLoop {
-            member: self.member.into_machine(self.settings),
+            member: self.member,
             log: self.log,
             machine: self.machine,
             backend: self.backend.raft_handle(),
@@ -111,7 +110,7 @@ impl RaftThread {
     }
 }
 
-/// A running [`RaftThread`]. That type is released, and must hold a [`Member`].
+/// A running [`RaftThread`]. Unlike that type, it cannot wait for the database, and other threads may stand in for it.
 struct RaftLoop {
     member: member::machine::Machine,
     log: Arc<Mutex<LogWriter>>,

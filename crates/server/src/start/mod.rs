@@ -365,7 +365,7 @@ fn assemble(
     let apply = ApplyThread { machine: machine.clone(), work: work.apply };
 
     // The Raft thread.
-    let settings = raft_settings(&common, options, &directory, &node, &workers);
+    parts.member.configure(raft_settings(&common, options, &directory, &node, &workers));
     let (catch_up, catch_up_thread) = CatchUpHandle::new(common.clone(), setup, parts.backend.clone());
     let raft = RaftThread {
         catch_up,
@@ -376,7 +376,6 @@ fn assemble(
         backend: parts.backend.clone(),
         transport: peers.transport.clone(),
         inbox: peers.inbox.clone(),
-        settings,
         leader_priority: options.leader_priority,
         is_recovered: directory.record_recovery(&*common.disk, &setup.member_dir()),
         shared: parts.shared.clone(),

@@ -154,7 +154,8 @@ impl Node {
         let mut parts = bootstrap::open(disk, &clock, settings, None, Arc::new(|| {}))?;
         parts.backend.stop_waiting_for_wal();
 
-        let Actions { durable_index, list } = parts.member.into_machine(self.settings(ctx)).actions();
+        parts.member.configure(self.settings(ctx));
+        let Actions { durable_index, list } = parts.member.actions();
         parts.backend.set_durable_index(durable_index);
         for action in list {
             let machine::Action::Apply(entries) = action else { continue };

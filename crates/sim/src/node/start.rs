@@ -141,7 +141,8 @@ impl Node {
             compaction_batch: ctx.profile.compaction_batch,
         };
         let stored = parts.applier.position();
-        let mut member = parts.member.into_machine(self.settings(ctx));
+        let mut member = parts.member;
+        member.configure(self.settings(ctx));
         let max_catch_up_bytes =
             if ctx.profile.wal_catch_up { catch_up::configure(&mut member, seed) } else { 0 };
         // The WAL is written on this thread, so a commit that waited for it would never end.
