@@ -155,66 +155,41 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// Returns the channel to the backup task, if backups are enabled.
-    fn backups(&self) -> Option<&Backups> {
-        None
-    }
+    fn backups(&self) -> Option<&Backups>;
 
     /// Returns the accounting state behind `etcdctl top`. Without it, calls are not counted.
-    fn accounting(&self) -> Option<&Arc<Accounting>> {
-        None
-    }
+    fn accounting(&self) -> Option<&Arc<Accounting>>;
 
     /// Returns whether the member is quarantined: its data are damaged, so it serves none of them.
-    fn is_quarantined(&self) -> bool {
-        false
-    }
+    fn is_quarantined(&self) -> bool;
 
     /// Returns the state that says whether the member sends its clients to the other members.
-    fn isolation(&self) -> Option<&Arc<Isolation>> {
-        None
-    }
+    fn isolation(&self) -> Option<&Arc<Isolation>>;
 
     /// Returns a value that delays the member's stop briefly, until it is dropped. It changes shortly before the stop
     /// closes the connections.
-    fn delay_stop(&self) -> Option<watch::Receiver<()>> {
-        None
-    }
+    fn delay_stop(&self) -> Option<watch::Receiver<()>>;
 
     /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.
-    fn pending_write_age(&self) -> Duration {
-        Duration::ZERO
-    }
+    fn pending_write_age(&self) -> Duration;
 
     /// Returns whether the member refuses requests because its WAL is stalled.
-    fn is_blocked_by_wal(&self) -> bool {
-        false
-    }
+    fn is_blocked_by_wal(&self) -> bool;
 
     /// Returns the member's account of its own state.
-    fn report(&self, with_rollback: bool) -> impl Future<Output = Option<MemberReport>> {
-        let _ = with_rollback;
-        std::future::ready(None)
-    }
+    fn report(&self, with_rollback: bool) -> impl Future<Output = Option<MemberReport>>;
 
     /// Completes when the member is quarantined.
-    fn quarantined(&self) -> impl Future<Output = ()> {
-        std::future::pending()
-    }
+    fn quarantined(&self) -> impl Future<Output = ()>;
 
     /// Returns the budget for large requests and responses, if the member has a memory limit.
-    fn budget(&self) -> Option<&Arc<Budget>> {
-        None
-    }
+    fn budget(&self) -> Option<&Arc<Budget>>;
 
     /// Returns the bounds on what clients can accumulate.
-    fn bounds(&self) -> Option<&Arc<Bounds>> {
-        None
-    }
+    fn bounds(&self) -> Option<&Arc<Bounds>>;
 
     /// Returns a channel with the status that the gRPC health service reports: whether the server is serving.
-    fn serving(&self) -> watch::Receiver<bool> {
-        watch::channel(true).1
-    }
+    fn serving(&self) -> watch::Receiver<bool>;
 
     /// Records the duration of a maintenance operation in its histogram.
     fn count_work(&self, work: Work, took: Duration) {

@@ -47,9 +47,7 @@ pub trait Host: Send + Sync {
 
     /// Returns the last index that the WAL held at startup, or 0 on a new member. An earlier process may have applied
     /// the entries up to it, so the time at which this process applies them is only an upper bound.
-    fn recovered_index(&self) -> u64 {
-        0
-    }
+    fn recovered_index(&self) -> u64;
 }
 
 impl dyn Host {
@@ -149,6 +147,10 @@ pub(crate) mod tests {
 
         fn is_connected(&self, _: MemberId) -> bool {
             false
+        }
+
+        fn recovered_index(&self) -> u64 {
+            0
         }
     }
 }

@@ -123,18 +123,12 @@ pub trait File: Send + Sync {
     /// releases the lock.
     fn try_lock(&self, kind: LockKind) -> io::Result<bool>;
     /// Returns whether `path` still refers to this file. Another process may have removed or replaced it.
-    fn is_at(&self, _path: &Path) -> io::Result<bool> {
-        Ok(true)
-    }
+    fn is_at(&self, path: &Path) -> io::Result<bool>;
     /// Returns `false` if the file is known to have been removed from every directory. Hard links count as names.
-    fn has_name(&self) -> bool {
-        true
-    }
+    fn has_name(&self) -> bool;
     /// Returns whether the file is also open through another handle, for example by `cp` or `tar` in another process.
     /// Returns `None` if the system cannot tell. The result may be out of date immediately.
-    fn is_open_elsewhere(&self) -> Option<bool> {
-        Some(false)
-    }
+    fn is_open_elsewhere(&self) -> Option<bool>;
     /// Maps the first `len` bytes read-only. Later writes to the file are visible in the mapping. `len` may exceed the
     /// file length, but bytes past the end of the file must not be accessed until the file has grown to include them.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>>;

@@ -684,6 +684,10 @@ impl File for SimFile {
         let len = len.min(FILE_CAPACITY);
         Ok(Arc::new(SimMapping { area: live, len, disk: self.disk.clone(), locked: Mutex::default() }))
     }
+
+    fn is_open_elsewhere(&self) -> Option<bool> {
+        Some(false)
+    }
 }
 
 impl Drop for SimFile {

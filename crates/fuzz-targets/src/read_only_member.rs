@@ -7,8 +7,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::Error;
-use api::member::{Config, LeaseTimes, Member, RaftStatus};
-use api::services::Passwords;
+use api::grpc::{Bounds, Budget};
+use api::member::{Backups, Config, LeaseTimes, Member, RaftStatus};
+use api::services::{Isolation, Passwords};
+use api::top::Accounting;
 use apply::{Alarms, Applier, Reply, Shared};
 use backend::Backend;
 use env::sim::SimDisk;
@@ -18,6 +20,8 @@ use mvcc::Store;
 use mvcc::watch::Hub;
 use prost::Message as _;
 use proto::etcdserverpb as pb;
+use proto::retcdpb::MemberReport;
+use tokio::sync::watch;
 use types::{ClusterId, Entry, EntryKind, LeaseId, MemberId, Version};
 
 const ID: MemberId = MemberId(1);
@@ -167,5 +171,53 @@ impl Member for ReadOnlyMember {
 
     fn storage_version(&self) -> Option<Version> {
         self.config.compat.storage_version()
+    }
+
+    fn backups(&self) -> Option<&Backups> {
+        None
+    }
+
+    fn accounting(&self) -> Option<&Arc<Accounting>> {
+        None
+    }
+
+    fn is_quarantined(&self) -> bool {
+        false
+    }
+
+    fn isolation(&self) -> Option<&Arc<Isolation>> {
+        None
+    }
+
+    fn delay_stop(&self) -> Option<watch::Receiver<()>> {
+        None
+    }
+
+    fn pending_write_age(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn is_blocked_by_wal(&self) -> bool {
+        false
+    }
+
+    async fn report(&self, _with_rollback: bool) -> Option<MemberReport> {
+        None
+    }
+
+    fn quarantined(&self) -> impl Future<Output = ()> {
+        std::future::pending()
+    }
+
+    fn budget(&self) -> Option<&Arc<Budget>> {
+        None
+    }
+
+    fn bounds(&self) -> Option<&Arc<Bounds>> {
+        None
+    }
+
+    fn serving(&self) -> watch::Receiver<bool> {
+        watch::channel(true).1
     }
 }

@@ -55,9 +55,7 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Returns whether the member holds so many unprocessed entries that it wants no more for now. The transport then
     /// pauses the streams that carry entries from a leader. Heartbeats and all other messages use other streams.
-    fn is_backlogged(&self) -> bool {
-        false
-    }
+    fn is_backlogged(&self) -> bool;
 
     /// Opens the database to send with a `MsgSnap` from Raft. Called on a dedicated thread, so it may block. It
     /// typically asks the apply thread to commit the backend and to open a read view of it.
@@ -94,36 +92,24 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Returns this member's applied index. Every response that the member builds after this call includes the entries
     /// up to that index. Upstream etcd members do not report such an index.
-    fn applied_index(&self) -> Option<u64> {
-        None
-    }
+    fn applied_index(&self) -> Option<u64>;
 
     /// Returns this member's settings for automatic compaction near the backend quota (`--space-recovery`), formatted
     /// as an HTTP header value.
-    fn space_settings(&self) -> Option<String> {
-        None
-    }
+    fn space_settings(&self) -> Option<String>;
 
     /// Returns whether to abandon the snapshot that is being received, because this member's disk is stalled. An etcd leader
     /// has no timeout for a transfer, and its database and Raft log grow until the transfer ends.
-    fn abandons_snapshot(&self) -> bool {
-        false
-    }
+    fn abandons_snapshot(&self) -> bool;
 
     /// Returns the number of keys in this member's store.
-    fn key_count(&self) -> Option<u64> {
-        None
-    }
+    fn key_count(&self) -> Option<u64>;
 
     /// Identifies the data from which this member began, as an HTTP header value.
-    fn origin(&self) -> Option<String> {
-        None
-    }
+    fn origin(&self) -> Option<String>;
 
     /// Returns whether this member knows of damage to its data.
-    fn is_damaged(&self) -> bool {
-        false
-    }
+    fn is_damaged(&self) -> bool;
 
     /// Opens a copy of the database for the member that a request names as its sender. See
     /// [`crate::CopyRequest::after_barrier`].

@@ -350,6 +350,18 @@ mod tests {
             try_lock(env::LockKind) -> bool;
             map(usize) -> Arc<dyn env::Mapping>;
         }
+
+        fn is_at(&self, _path: &std::path::Path) -> Result<bool> {
+            Ok(true)
+        }
+
+        fn has_name(&self) -> bool {
+            true
+        }
+
+        fn is_open_elsewhere(&self) -> Option<bool> {
+            Some(false)
+        }
     }
 
     /// Returns a preallocated segment with one committed entry for each item of `data`.

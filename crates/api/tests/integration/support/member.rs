@@ -10,8 +10,9 @@ use api::Error;
 use api::error::PREFIX;
 use api::grpc::{self, Bounds, Budget, Listener, Options, Serving, Workers};
 use api::http::HttpSide;
-use api::member::{ClientCall, Config, LeaseTimes, Member, RaftStatus};
+use api::member::{Backups, ClientCall, Config, LeaseTimes, Member, RaftStatus};
 use api::services::{EtcdService, Isolation, Passwords};
+use api::top::Accounting;
 use apply::{Alarms, Applier, FollowUp, Quota, Reply, Shared};
 use backend::Backend;
 use env::sim::SimDisk;
@@ -23,6 +24,8 @@ use mvcc::{CompactionJob, Store};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb as pb;
+use proto::retcdpb::MemberReport;
+use tokio::sync::watch;
 use types::{ClusterId, CompatVersion, Entry, EntryKind, LeaseId, MemberId, Version};
 
 pub const MEMBER: MemberId = MemberId(0x1234);
@@ -320,6 +323,38 @@ impl Member for FakeMember {
 
     fn count_client(&self, kind: ClientCall, version: &str) {
         *self.clients.lock().entry(format!("{kind:?} {version}")).or_default() += 1;
+    }
+
+    fn backups(&self) -> Option<&Backups> {
+        None
+    }
+
+    fn accounting(&self) -> Option<&Arc<Accounting>> {
+        None
+    }
+
+    fn is_quarantined(&self) -> bool {
+        false
+    }
+
+    fn delay_stop(&self) -> Option<watch::Receiver<()>> {
+        None
+    }
+
+    fn pending_write_age(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn is_blocked_by_wal(&self) -> bool {
+        false
+    }
+
+    async fn report(&self, _with_rollback: bool) -> Option<MemberReport> {
+        None
+    }
+
+    fn quarantined(&self) -> impl Future<Output = ()> {
+        std::future::pending()
     }
 }
 

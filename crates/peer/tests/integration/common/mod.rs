@@ -199,6 +199,30 @@ impl Handler for Recorder {
     fn downgrade_enabled(&self) -> BoxFuture<'static, Result<bool, String>> {
         async { Ok(true) }.boxed()
     }
+
+    fn applied_index(&self) -> Option<u64> {
+        None
+    }
+
+    fn space_settings(&self) -> Option<String> {
+        None
+    }
+
+    fn abandons_snapshot(&self) -> bool {
+        false
+    }
+
+    fn key_count(&self) -> Option<u64> {
+        None
+    }
+
+    fn origin(&self) -> Option<String> {
+        None
+    }
+
+    fn is_damaged(&self) -> bool {
+        false
+    }
 }
 
 /// Snapshot content in which byte `n` is `n % 251`.
