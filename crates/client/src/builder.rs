@@ -8,9 +8,9 @@ use proto::etcdserverpb as pb;
 use tls::source::{CaSource, IdentitySource};
 
 use crate::client::ClusterCheck;
-use crate::{
-    Client, Code, Credentials, Encryption, Endpoint, Error, Namespace, Options, Rpc as _, endpoint_sync,
-};
+use crate::endpoint::{Encryption, Endpoint};
+use crate::namespace::Namespace;
+use crate::{Client, Code, Credentials, Error, Options, Rpc as _, endpoint_sync};
 
 /// The settings of a [`Client`]. Create it with [`Client::builder`], or from [`Options`] for rarely needed settings.
 ///

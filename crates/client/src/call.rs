@@ -489,7 +489,7 @@ mod tests {
         })
         .await;
 
-        tokio::try_join!(client.get("k"), client.put("k", "v"), client.grant(5)).unwrap();
+        tokio::try_join!(client.kv().get("k"), client.kv().put("k", "v"), client.grant(5)).unwrap();
     }
 
     #[tokio::test(start_paused = true)]

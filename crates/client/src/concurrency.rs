@@ -29,18 +29,14 @@
 
 mod claim;
 mod contender;
-mod election;
+pub(crate) mod election;
 mod guard;
 mod key_task;
-mod mutex;
+pub(crate) mod mutex;
 mod observer;
 mod session;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use election::Election;
 pub use guard::LockGuard;
-#[doc(hidden)]
-pub use mutex::Mutex;
 pub use session::Session;

@@ -832,7 +832,7 @@ pub(crate) mod tests {
         for error in [put, delete, txn] {
             assert!(error.code() == Some(tonic::Code::Unavailable) && !error.is_not_sent(), "{error}");
         }
-        assert_eq!(client.get("k").await.unwrap_err().code(), Some(tonic::Code::NotFound));
+        assert_eq!(client.kv().get("k").await.unwrap_err().code(), Some(tonic::Code::NotFound));
     }
 
     /// Replies with `response` to the first bytes received on each connection.

@@ -2,7 +2,8 @@
 
 use std::fmt::{Debug, Formatter, Result};
 
-use crate::{Client, ClientBuilder, Credentials, Endpoint, Options};
+use crate::endpoint::Endpoint;
+use crate::{Client, ClientBuilder, Credentials, Options};
 
 impl Debug for Credentials {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use proto::etcdserverpb as pb;
 
+use crate::endpoint::{Address, Endpoint};
 use crate::peer_url::is_local;
-use crate::{Address, Client, Endpoint, Options};
+use crate::{Client, Options};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 

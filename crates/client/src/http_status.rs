@@ -84,11 +84,11 @@ mod tests {
         ] {
             let (client, requests) = answered_with(status, content_type, body).await;
 
-            let error = client.put("k", "v").await.unwrap_err();
+            let error = client.kv().put("k", "v").await.unwrap_err();
             assert_eq!(error.code(), Some(code), "{status}: {error}");
             assert_eq!(requests.swap(0, Ordering::Relaxed), 1);
 
-            assert_eq!(client.get("k").await, Err(error));
+            assert_eq!(client.kv().get("k").await, Err(error));
             assert_eq!(requests.load(Ordering::Relaxed) > 1, code == Code::Unavailable, "{status}");
         }
     }

@@ -47,7 +47,7 @@ macro_rules! key_selectors {
 
         /// Like [`Self::with_range`], but also accepts borrowed text or bytes.
         pub fn with_range_end(self, end: impl AsRef<[u8]>) -> Self {
-            self.with_range(crate::borrowed::copy(end))
+            self.with_range(crate::kv::copy(end))
         }
 
         /// Selects the key and all keys after it.

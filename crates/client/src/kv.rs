@@ -1,97 +1,96 @@
-//! Helpers for building key-value requests. They are shortcuts for the protobuf messages in `proto`, which can also be
-//! used directly. The hidden items take only owned keys, and remain for the programs that use them.
+//! Reads, writes, transactions and watches. Keys and values are any text or bytes, borrowed or owned.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request as Op;
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request;
 
-use crate::client::Client;
-use crate::error::Error;
-use crate::request_options::{DeleteOptions, GetOptions, PutOptions};
+use crate::{
+    Client, CompareResult, DeleteOptions, Error, GetOptions, ListWatch, PutOptions, WatchError, WatchOptions,
+    WatchStream,
+};
 
-/// Returns the `range_end` for a prefix: the first key after all keys that begin with `prefix`.
+/// Reads, writes and watches keys. Get it from [`Client::kv`].
 ///
-/// If the prefix consists only of 0xff bytes, there is no such key. The result is then `"\0"`, which means "no upper
-/// bound".
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    types::prefix_end(prefix)
+/// Dropping one of its futures cancels the request. A write may still be applied.
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+#[non_exhaustive]
+pub struct Kv<'a> {
+    client: &'a Client,
 }
 
-/// Returns the `(key, range_end)` pair that selects all keys beginning with `prefix`. An empty prefix selects every
-/// key.
-#[doc(hidden)]
-pub fn with_prefix(prefix: impl Into<Bytes>) -> (Bytes, Bytes) {
-    let prefix = prefix.into();
-    match prefix.is_empty() {
-        true => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
-        false => {
-            let end = prefix_end(&prefix);
-            (prefix, end)
-        }
+impl Client {
+    /// Returns the methods for keys. This costs nothing, so store the client and call it for each request.
+    pub fn kv(&self) -> Kv<'_> {
+        Kv { client: self }
     }
 }
 
-/// Builds a request that reads one key.
-#[doc(hidden)]
-pub fn get(key: impl Into<Bytes>) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.into(), ..Default::default() }
-}
-
-/// Builds a request that writes one key.
-#[doc(hidden)]
-pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
-
-/// Builds a request that deletes one key.
-#[doc(hidden)]
-pub fn delete(key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest { key: key.into(), ..Default::default() }
-}
-
-/// Constructors for the comparisons of a [`Txn`], from owned keys. Prefer [`Condition`](crate::Condition).
-pub struct Compare;
-
-impl Compare {
-    /// Compares the revision at which the key was created. It is 0 if the key does not exist.
-    pub fn create_revision(key: impl Into<Bytes>, result: CompareResult, revision: i64) -> pb::Compare {
-        Self::build(key, result, CompareTarget::Create, TargetUnion::CreateRevision(revision))
+impl Kv<'_> {
+    /// Reads one key, using a linearizable read. The response's `kvs` is empty if the key does not exist.
+    pub async fn get(self, key: impl AsRef<[u8]>) -> Result<pb::RangeResponse, Error> {
+        self.client.call(Op::get(key)).await
     }
 
-    /// Compares the revision at which the key was last modified.
-    pub fn mod_revision(key: impl Into<Bytes>, result: CompareResult, revision: i64) -> pb::Compare {
-        Self::build(key, result, CompareTarget::Mod, TargetUnion::ModRevision(revision))
+    /// Reads the keys that `key` and `options` select.
+    pub async fn get_with(
+        self,
+        key: impl AsRef<[u8]>,
+        options: GetOptions,
+    ) -> Result<pb::RangeResponse, Error> {
+        self.client.call(Op::get_with(key, options)).await
     }
 
-    /// Compares the key's version: the number of writes to it since it was created, starting at 1.
-    pub fn key_version(key: impl Into<Bytes>, result: CompareResult, key_version: i64) -> pb::Compare {
-        Self::build(key, result, CompareTarget::Version, TargetUnion::Version(key_version))
+    /// Writes one key.
+    pub async fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<pb::PutResponse, Error> {
+        self.client.call(Op::put(key, value)).await
     }
 
-    /// Compares the key's value.
-    pub fn value(key: impl Into<Bytes>, result: CompareResult, value: impl Into<Bytes>) -> pb::Compare {
-        Self::build(key, result, CompareTarget::Value, TargetUnion::Value(value.into()))
+    /// Writes one key, with options such as a lease.
+    pub async fn put_with(
+        self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        options: PutOptions,
+    ) -> Result<pb::PutResponse, Error> {
+        self.client.call(Op::put_with(key, value, options)).await
     }
 
-    /// Compares the ID of the lease that the key is attached to. It is 0 if the key has no lease.
-    pub fn lease(key: impl Into<Bytes>, result: CompareResult, lease: i64) -> pb::Compare {
-        Self::build(key, result, CompareTarget::Lease, TargetUnion::Lease(lease))
+    /// Deletes one key.
+    pub async fn delete(self, key: impl AsRef<[u8]>) -> Result<pb::DeleteRangeResponse, Error> {
+        self.client.call(Op::delete(key)).await
     }
 
-    fn build(
-        key: impl Into<Bytes>,
-        result: CompareResult,
-        target: CompareTarget,
-        union: TargetUnion,
-    ) -> pb::Compare {
-        pb::Compare {
-            result: result.into(),
-            target: target.into(),
-            key: key.into(),
-            target_union: Some(union),
-            ..Default::default()
-        }
+    /// Deletes the keys that `key` and `options` select.
+    pub async fn delete_with(
+        self,
+        key: impl AsRef<[u8]>,
+        options: DeleteOptions,
+    ) -> Result<pb::DeleteRangeResponse, Error> {
+        self.client.call(Op::delete_with(key, options)).await
+    }
+
+    /// Runs a transaction of [`Condition`]s and [`Op`]s.
+    pub async fn txn(self, txn: Txn) -> Result<pb::TxnResponse, Error> {
+        self.client.call(txn.build()).await
+    }
+
+    /// Watches the keys that `key` and `options` select. Returns once the server has created the watch, so the stream
+    /// has every write that begins afterwards. The client's timeout limits only that wait.
+    ///
+    /// If its member has no leader, the watch moves to another member.
+    pub async fn watch(
+        self,
+        key: impl AsRef<[u8]>,
+        options: WatchOptions,
+    ) -> Result<WatchStream, WatchError> {
+        WatchStream::create(self.client, copy(key), options).await
+    }
+
+    /// Reads all keys under `prefix`, and then follows their changes. The client's timeout limits only the first read.
+    pub async fn list_and_watch(self, prefix: impl AsRef<[u8]>) -> Result<ListWatch, Error> {
+        ListWatch::start(self.client, copy(prefix)).await
     }
 }
 
@@ -112,13 +111,13 @@ impl Txn {
     }
 
     /// Adds an operation to run if all comparisons are true.
-    pub fn and_then(mut self, operation: impl Into<Op>) -> Self {
+    pub fn and_then(mut self, operation: impl Into<Request>) -> Self {
         self.0.success.push(pb::RequestOp { request: Some(operation.into()) });
         self
     }
 
     /// Adds an operation to run if any comparison is false.
-    pub fn or_else(mut self, operation: impl Into<Op>) -> Self {
+    pub fn or_else(mut self, operation: impl Into<Request>) -> Self {
         self.0.failure.push(pb::RequestOp { request: Some(operation.into()) });
         self
     }
@@ -135,75 +134,100 @@ impl From<Txn> for pb::TxnRequest {
     }
 }
 
-impl From<Txn> for Op {
+impl From<Txn> for Request {
     fn from(txn: Txn) -> Self {
         txn.0.into()
     }
 }
 
-impl Client {
-    /// Reads one key, using a linearizable read.
-    #[doc(hidden)]
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<pb::RangeResponse, Error> {
-        self.call(get(key)).await
-    }
+/// Constructors for the operations of a [`Txn`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Op;
 
-    /// Writes one key.
-    #[doc(hidden)]
-    pub async fn put(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<pb::PutResponse, Error> {
-        self.call(put(key, value)).await
-    }
-
-    /// Deletes one key.
-    #[doc(hidden)]
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<pb::DeleteRangeResponse, Error> {
-        self.call(delete(key)).await
+impl Op {
+    /// Reads one key.
+    pub fn get(key: impl AsRef<[u8]>) -> pb::RangeRequest {
+        pb::RangeRequest { key: copy(key), ..Default::default() }
     }
 
     /// Reads the keys that `key` and `options` select.
-    #[doc(hidden)]
-    pub async fn get_with(
-        &self,
-        key: impl Into<Bytes>,
-        options: GetOptions,
-    ) -> Result<pb::RangeResponse, Error> {
-        self.call(options.into_request(key)).await
+    pub fn get_with(key: impl AsRef<[u8]>, options: GetOptions) -> pb::RangeRequest {
+        options.into_request(copy(key))
+    }
+
+    /// Writes one key.
+    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> pb::PutRequest {
+        pb::PutRequest { key: copy(key), value: copy(value), ..Default::default() }
     }
 
     /// Writes one key, with options such as a lease.
-    #[doc(hidden)]
-    pub async fn put_with(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-        options: PutOptions,
-    ) -> Result<pb::PutResponse, Error> {
-        self.call(options.into_request(key, value)).await
+    pub fn put_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: PutOptions) -> pb::PutRequest {
+        options.into_request(copy(key), copy(value))
+    }
+
+    /// Deletes one key.
+    pub fn delete(key: impl AsRef<[u8]>) -> pb::DeleteRangeRequest {
+        pb::DeleteRangeRequest { key: copy(key), ..Default::default() }
     }
 
     /// Deletes the keys that `key` and `options` select.
-    #[doc(hidden)]
-    pub async fn delete_with(
-        &self,
-        key: impl Into<Bytes>,
-        options: DeleteOptions,
-    ) -> Result<pb::DeleteRangeResponse, Error> {
-        self.call(options.into_request(key)).await
+    pub fn delete_with(key: impl AsRef<[u8]>, options: DeleteOptions) -> pb::DeleteRangeRequest {
+        options.into_request(copy(key))
+    }
+}
+
+/// Constructors for the comparisons of a [`Txn`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Condition;
+
+impl Condition {
+    /// Compares the revision at which the key was created. It is 0 if the key does not exist.
+    pub fn create_revision(key: impl AsRef<[u8]>, result: CompareResult, revision: i64) -> pb::Compare {
+        compare(key, result, CompareTarget::Create, TargetUnion::CreateRevision(revision))
     }
 
+    /// Compares the revision at which the key was last modified. It is 0 if the key does not exist.
+    pub fn mod_revision(key: impl AsRef<[u8]>, result: CompareResult, revision: i64) -> pb::Compare {
+        compare(key, result, CompareTarget::Mod, TargetUnion::ModRevision(revision))
+    }
+
+    /// Compares the number of writes to the key since it was created.
+    pub fn key_version(key: impl AsRef<[u8]>, result: CompareResult, key_version: i64) -> pb::Compare {
+        compare(key, result, CompareTarget::Version, TargetUnion::Version(key_version))
+    }
+
+    /// Compares the key's value. The comparison is false if the key does not exist.
+    pub fn value(key: impl AsRef<[u8]>, result: CompareResult, value: impl AsRef<[u8]>) -> pb::Compare {
+        compare(key, result, CompareTarget::Value, TargetUnion::Value(copy(value)))
+    }
+
+    /// Compares the ID of the key's lease. It is 0 if the key has none.
+    pub fn lease(key: impl AsRef<[u8]>, result: CompareResult, lease: i64) -> pb::Compare {
+        compare(key, result, CompareTarget::Lease, TargetUnion::Lease(lease))
+    }
+}
+
+fn compare(
+    key: impl AsRef<[u8]>,
+    result: CompareResult,
+    target: CompareTarget,
+    value: TargetUnion,
+) -> pb::Compare {
+    pb::Compare {
+        result: result.into(),
+        target: target.into(),
+        key: copy(key),
+        target_union: Some(value),
+        ..Default::default()
+    }
+}
+
+impl Client {
     /// Discards the history before `revision`.
     pub async fn compact(&self, revision: i64) -> Result<pb::CompactionResponse, Error> {
         self.call(pb::CompactionRequest { revision, physical: false }).await
-    }
-
-    /// Runs a transaction.
-    #[doc(hidden)]
-    pub async fn txn(&self, txn: Txn) -> Result<pb::TxnResponse, Error> {
-        self.call(txn.build()).await
     }
 
     /// Reads a range with the streaming `RangeStream` call, and merges the chunks into one response.
@@ -227,6 +251,31 @@ impl Client {
     }
 }
 
+/// Returns the `range_end` for a prefix: the first key after all keys that begin with `prefix`.
+///
+/// If the prefix consists only of 0xff bytes, there is no such key. The result is then `"\0"`, which means "no upper
+/// bound".
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    types::prefix_end(prefix)
+}
+
+/// Returns the `(key, range_end)` pair that selects all keys beginning with `prefix`. An empty prefix selects every
+/// key.
+pub fn with_prefix(prefix: impl Into<Bytes>) -> (Bytes, Bytes) {
+    let prefix = prefix.into();
+    match prefix.is_empty() {
+        true => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
+        false => {
+            let end = prefix_end(&prefix);
+            (prefix, end)
+        }
+    }
+}
+
+pub(crate) fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,13 +291,13 @@ mod tests {
     #[test]
     fn a_transaction_keeps_its_order() {
         let request = Txn::new()
-            .when(Compare::create_revision("k", CompareResult::Equal, 0))
-            .and_then(Op::RequestPut(put("k", "v")))
-            .or_else(Op::RequestRange(get("k")))
-            .or_else(Op::RequestDeleteRange(delete("l")))
+            .when(Condition::create_revision("k", CompareResult::Equal, 0))
+            .and_then(Op::put("k", "v"))
+            .or_else(Op::get("k"))
+            .or_else(Op::delete("l"))
             .build();
         assert_eq!(request.compare[0].target, CompareTarget::Create as i32);
         assert_eq!(request.success.len(), 1);
-        assert!(matches!(request.failure[1].request, Some(Op::RequestDeleteRange(_))));
+        assert!(matches!(request.failure[1].request, Some(Request::RequestDeleteRange(_))));
     }
 }

@@ -61,7 +61,6 @@ mod auth;
 mod backoff;
 #[cfg(test)]
 mod balancer_tests;
-mod borrowed;
 mod builder;
 mod call;
 mod client;
@@ -79,9 +78,9 @@ mod error_kind;
 mod event_tests;
 #[cfg(test)]
 mod fake;
-#[doc(hidden)]
-pub mod http1;
 mod http_status;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
 mod kv;
 mod leader_search;
@@ -103,29 +102,18 @@ mod watch_stream;
 mod weak_map;
 
 pub use auth::Permission;
-pub use borrowed::{Condition, Kv, Op};
 pub use builder::ClientBuilder;
 pub use call::Rpc;
 pub use client::{Client, Credentials, FailedAttempt, Options, PeerUrlHook};
-#[doc(hidden)]
-pub use connection::{detect_death, dial};
 pub use discover::{DiscoverError, discover, discover_records};
-#[doc(hidden)]
-pub use endpoint::{Address, Encryption, Endpoint};
 pub use error::{Code, Error};
 pub use error_kind::ErrorKind;
-#[doc(hidden)]
-pub use kv::Compare;
-pub use kv::{Txn, delete, get, prefix_end, put, with_prefix};
+pub use kv::{Condition, Kv, Op, Txn, prefix_end};
 pub use lease::KeepAlive;
 pub use list_watch::ListWatch;
 pub use maintenance::Snapshot;
-#[doc(hidden)]
-pub use namespace::Namespace;
 pub use request_options::{DeleteOptions, GetOptions, PutOptions, WatchOptions};
-#[doc(hidden)]
-pub use watch::{Watch, Watcher};
-pub use watch::{cancel_error, is_progress};
+pub use watch::is_progress;
 pub use watch_stream::{WatchError, WatchStream};
 
 pub use bytes::Bytes;
@@ -137,8 +125,6 @@ pub use proto::etcdserverpb::watch_create_request::FilterType;
 pub use proto::mvccpb::event::EventType;
 pub use proto::mvccpb::{Event, KeyValue};
 pub use tls;
-#[doc(hidden)]
-pub use tonic::Streaming;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::connection::{Dial, dial_through};
 use crate::endpoint::{Address, Encryption, Endpoint, without_port};
-use crate::http1;
+use crate::internal::http1;
 
 const MAX_LIST_BYTES: usize = 1 << 20;
 /// The timeout for resolving the host name in a member's peer URL.

@@ -85,9 +85,7 @@ impl GetOptions {
         self
     }
 
-    /// Builds the request, for example for a [`Txn`](crate::Txn).
-    #[doc(hidden)]
-    pub fn into_request(self, key: impl Into<Bytes>) -> pb::RangeRequest {
+    pub(crate) fn into_request(self, key: impl Into<Bytes>) -> pb::RangeRequest {
         let (key, range_end) = self.keys.range(key.into());
         pb::RangeRequest { key, range_end, ..self.request }
     }
@@ -131,9 +129,7 @@ impl PutOptions {
         self
     }
 
-    /// Builds the request, for example for a [`Txn`](crate::Txn).
-    #[doc(hidden)]
-    pub fn into_request(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
+    pub(crate) fn into_request(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
         pb::PutRequest { key: key.into(), value: value.into(), ..self.request }
     }
 }
@@ -161,9 +157,7 @@ impl DeleteOptions {
         self
     }
 
-    /// Builds the request, for example for a [`Txn`](crate::Txn).
-    #[doc(hidden)]
-    pub fn into_request(self, key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
+    pub(crate) fn into_request(self, key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
         let (key, range_end) = self.keys.range(key.into());
         pb::DeleteRangeRequest { key, range_end, ..self.request }
     }
@@ -223,9 +217,7 @@ impl WatchOptions {
         self
     }
 
-    /// Builds the request, for example for a [`Watcher`](crate::Watcher).
-    #[doc(hidden)]
-    pub fn into_request(self, key: impl Into<Bytes>) -> pb::WatchCreateRequest {
+    pub(crate) fn into_request(self, key: impl Into<Bytes>) -> pb::WatchCreateRequest {
         let (key, range_end) = self.keys.range(key.into());
         pb::WatchCreateRequest { key, range_end, ..self.request }
     }

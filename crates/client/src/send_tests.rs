@@ -2,29 +2,23 @@
 
 use proto::etcdserverpb as pb;
 
-use crate::concurrency::{Election, LockGuard, Mutex, Session};
-use crate::{Client, KeepAlive, ListWatch, Options, Permission, Snapshot, Txn, Watch, WatchStream};
+use crate::concurrency::{LockGuard, Session};
+use crate::internal::{Election, Mutex, Watch};
+use crate::{Client, KeepAlive, ListWatch, Options, Permission, Snapshot, Txn, WatchStream};
 
 fn assert_send(_: impl Send) {}
 
-const _: fn(&Client, Txn) = |client, txn| {
-    assert_send((
-        client.get("k"),
-        client.put("k", "v"),
-        client.delete("k"),
-        client.txn(txn),
-        client.compact(1),
-    ));
-    assert_send(client.get_with("k", Default::default()));
-    assert_send(client.put_with("k", "v", Default::default()));
-    assert_send(client.delete_with("k", Default::default()));
+const _: fn(&Client) = |client| {
+    assert_send(client.compact(1));
+    assert_send(client.kv().get_with("k", Default::default()));
+    assert_send(client.kv().put_with("k", "v", Default::default()));
+    assert_send(client.kv().delete_with("k", Default::default()));
     assert_send(client.range_stream(Default::default()));
-    assert_send(client.watch_stream("k", Default::default()));
     assert_send((client.grant(1), client.revoke(1), client.keep_alive_once(1)));
 };
 
 const _: fn(&Client, Options) = |client, options| {
-    assert_send((Client::connect(options), crate::dial("h")));
+    assert_send((Client::connect(options), crate::internal::dial("h")));
     assert_send((crate::discover("d", "s"), crate::discover_records("d", "s")));
     assert_send(client.call(pb::PutRequest::default()));
     assert_send(client.server_stream::<(), ()>((), "/p"));

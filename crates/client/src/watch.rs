@@ -36,7 +36,6 @@ pub(crate) const PATH: &str = "/etcdserverpb.Watch/Watch";
 type WatchResult = Result<pb::WatchResponse, Error>;
 
 /// Returns the reason why the server canceled a watch, or `None` if `response` is not a cancellation.
-#[doc(hidden)]
 pub fn cancel_error(response: &pb::WatchResponse) -> Option<Error> {
     let server = |code, text: &str| Error::Rpc { code, message: format!("etcdserver: {text}") };
     match response {

@@ -51,17 +51,15 @@ impl WatchStream {
         client: &Client,
         key: Bytes,
         options: WatchOptions,
-        fails_over: bool,
     ) -> Result<Self, WatchError> {
         let policy = Policy {
             reports_creation: true,
             pauses: true,
-            fails_over,
+            fails_over: !options.requires_leader,
             requests_progress: true,
             checks_history: false,
         };
-        let mut watch =
-            client.shared_watcher(options.requires_leader).start(options.into_request(key), policy);
+        let mut watch = client.shared_watcher(true).start(options.into_request(key), policy);
 
         let created = async { watch.next().await.unwrap_or(Err(Error::Canceled)) };
         fail_if_canceled(client.within_deadline(PATH, created).await?)?;
@@ -99,16 +97,4 @@ fn fail_if_canceled(response: pb::WatchResponse) -> Result<pb::WatchResponse, Wa
         return Err(WatchError::Canceled { reason: response.cancel_reason });
     }
     Ok(response)
-}
-
-impl Client {
-    /// Like [`Kv::watch`](crate::Kv::watch), but the watch stays on a member without a leader, where it is silent.
-    #[doc(hidden)]
-    pub async fn watch_stream(
-        &self,
-        key: impl Into<Bytes>,
-        options: WatchOptions,
-    ) -> Result<WatchStream, WatchError> {
-        WatchStream::create(self, key.into(), options, false).await
-    }
 }

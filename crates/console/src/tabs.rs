@@ -3,9 +3,10 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
+use client::Client;
+use client::internal::{Watch, cancel_error};
 use client::proto::mvccpb::event::EventType;
 use client::proto::{etcdserverpb as pb, mvccpb};
-use client::{Client, Watch, cancel_error};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;

@@ -384,7 +384,8 @@ fn client_log_is_wanted() -> bool {
 
 /// Returns a hook that records why endpoints are unreachable and, if `verbose` is set, logs each failed attempt.
 fn failure_hook(endpoints: &[String], logger: &'static str, verbose: bool) -> Option<Hook> {
-    let first = endpoints.first().map(|text| client::Endpoint::parse(text).text).unwrap_or_default();
+    let first =
+        endpoints.first().map(|text| client::internal::Endpoint::parse(text).text).unwrap_or_default();
     let address = first.split_once("://").map_or(&first[..], |(_, rest)| rest).to_owned();
     Some(Arc::new(move |failed| {
         if let Some((endpoint, reason)) = failed.unreachable {

@@ -91,17 +91,17 @@ impl Playground {
                 Ok(self.load.check(self.endpoints(), REQUEST_TIMEOUT * self.options.slowness).await?)
             }
             Command::Put(key, value, at) => {
-                let answer = self.asked(at).await?.put(key, value).await.map_err(unknown)?;
+                let answer = self.asked(at).await?.kv().put(key, value).await.map_err(unknown)?;
                 Ok(format!("Written at revision {}.", revision(answer.header)))
             }
             Command::Get { key, at, serializable } => {
-                let request = pb::RangeRequest { serializable, ..client::get(key) };
+                let request = pb::RangeRequest { serializable, ..client::Op::get(key) };
                 let answer = self.asked(at).await?.call(request).await?;
                 let value = answer.kvs.first().map(|found| cli::text::lossy(&found.value));
                 Ok(value.unwrap_or_else(|| "Key not found.".to_owned()))
             }
             Command::Delete(key, at) => {
-                let answer = self.asked(at).await?.delete(key).await.map_err(unknown)?;
+                let answer = self.asked(at).await?.kv().delete(key).await.map_err(unknown)?;
                 Ok(format!("{} deleted at revision {}.", answer.deleted, revision(answer.header)))
             }
             Command::Show => Ok(self.show().await),

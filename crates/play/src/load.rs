@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use client::internal::{cancel_error, with_prefix};
 use client::proto::etcdserverpb as pb;
-use client::{Client, Code, Error, Options, cancel_error, with_prefix};
+use client::{Client, Code, Error, Options};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
@@ -173,7 +174,7 @@ async fn write(client: Client, stats: Rc<RefCell<WriteStats>>, next: Rc<Cell<u64
         let (client, stats) = (client.with_timeout(limit), stats.clone());
         tokio::task::spawn_local(async move {
             let started = Instant::now();
-            let answer = client.put(format!("{PREFIX}{:02}", number % KEYS), number.to_string()).await;
+            let answer = client.kv().put(format!("{PREFIX}{:02}", number % KEYS), number.to_string()).await;
             stats.borrow_mut().note(number, Outcome::of(&answer), started.elapsed());
         });
     }
@@ -181,7 +182,7 @@ async fn write(client: Client, stats: Rc<RefCell<WriteStats>>, next: Rc<Cell<u64
 
 /// Returns the numbers of all writes that were applied after a revision.
 async fn history(client: &Client, since: i64) -> Result<BTreeSet<u64>, Error> {
-    let newest = client.get(PREFIX).await?.header.map_or(0, |header| header.revision);
+    let newest = client.kv().get(PREFIX).await?.header.map_or(0, |header| header.revision);
     // Watch all keys, not just the test client's. Every revision changes some key, so this watch is certain to deliver
     // an event at the newest revision, which marks the end of the history.
     let (key, range_end) = with_prefix("");

@@ -43,7 +43,7 @@ async fn check_footprint(size: usize, max_descriptors: usize) -> Result<()> {
     let descriptors_before = fs::read_dir("/proc/self/fd")?.count();
     let cluster = TestCluster::start(size).await?;
     let client = cluster.client().await?;
-    client.put("key", "value").await?;
+    client.kv().put("key", "value").await?;
 
     let descriptors = fs::read_dir("/proc/self/fd")?.count() - descriptors_before;
     let bytes = allocated_bytes(cluster.directory());
@@ -65,11 +65,11 @@ async fn watch_through_restarts() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
     client.user_add("user", "starts a password thread").await?;
-    let mut watch = client.watch_stream("key", WatchOptions::new()).await?;
+    let mut watch = client.kv().watch("key", WatchOptions::new()).await?;
 
     for index in 0..3 {
         cluster.members()[index].stop().await;
-        client.put("key", index.to_string()).await?;
+        client.kv().put("key", index.to_string()).await?;
         let response = watch.message().await?.unwrap();
         assert_eq!(response.events[0].kv.as_ref().unwrap().value, index.to_string());
         cluster.restart_stopped().await?;

@@ -410,7 +410,7 @@ mod tests {
     use std::io::{ErrorKind, Read, Write};
     use std::os::unix::net::UnixStream;
 
-    use client::{Client, Error, Options, put};
+    use client::{Client, Error, Op, Options};
 
     use super::*;
     use crate::config::RuleError;
@@ -459,8 +459,8 @@ mod tests {
             let member = start(&config, Hooks::default()).unwrap();
             let found = runtime.block_on(async {
                 let client = Client::connect(Options::new([member.client_urls()[0].as_str()])).await?;
-                let found = client.get("key").await?;
-                client.call(put("key", "value")).await?;
+                let found = client.kv().get("key").await?;
+                client.call(Op::put("key", "value")).await?;
                 Ok::<_, Error>(found.count)
             });
             assert_eq!(found.unwrap(), known);

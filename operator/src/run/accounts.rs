@@ -335,7 +335,7 @@ fn is_same_range(one: &authpb::Permission, other: &authpb::Permission) -> bool {
 
 fn permission(declared: &Permission) -> authpb::Permission {
     let (key, range_end) = match (&declared.prefix, &declared.key, &declared.range_end) {
-        (Some(prefix), _, _) => client::with_prefix(prefix.clone()),
+        (Some(prefix), _, _) => client::internal::with_prefix(prefix.clone()),
         (None, key, end) => (key.clone().unwrap_or_default().into(), end.clone().unwrap_or_default().into()),
     };
     let access = match declared.access {

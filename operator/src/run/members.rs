@@ -281,7 +281,7 @@ async fn get<S>(stream: S, host: &str, path: &str) -> Option<String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let response = client::http1::get(stream, host, path, MAX_RESPONSE_BYTES).await.ok()?;
+    let response = client::internal::http1::get(stream, host, path, MAX_RESPONSE_BYTES).await.ok()?;
     response.status().is_success().then(|| String::from_utf8_lossy(response.body()).into_owned())
 }
 

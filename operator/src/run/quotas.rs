@@ -17,7 +17,7 @@ use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request as Op;
 use client::proto::mvccpb::KeyValue;
 use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse};
-use client::{Client, Code, Compare, Error, Txn};
+use client::{Client, Code, Error, Txn, Condition};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, rule_key};
@@ -108,13 +108,13 @@ async fn apply(
     declared: &[Quota],
     client: &Client,
 ) -> Result<(), Problem> {
-    let all = pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::get(RULE_PREFIX) };
+    let all = pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::Op::get(RULE_PREFIX) };
     let stored = client.call(all).await.map_err(failed)?.kvs;
     let before: BTreeSet<String> = cluster.status.iter().flat_map(|status| status.quotas.clone()).collect();
     let Changes { deletes, puts, managed, problems } = changes(declared, &before, &stored);
     // Delete first, because deleting works during a NOSPACE alarm and writing does not.
     for prefix in &deletes {
-        client.delete(rule_key(prefix.as_bytes())).await.map_err(failed)?;
+        client.kv().delete(rule_key(prefix.as_bytes())).await.map_err(failed)?;
         let text = format!("the quota rule for {} was deleted", quote(prefix));
         operator.publish_event(cluster, false, "QuotaRule", &text).await;
     }
@@ -123,10 +123,10 @@ async fn apply(
     }
     for (rule, revision) in &puts {
         let txn = Txn::new()
-            .when(Compare::mod_revision(rule.key(), CompareResult::Equal, *revision))
-            .and_then(Op::RequestPut(client::put(rule.key(), rule.value())));
+            .when(Condition::mod_revision(rule.key(), CompareResult::Equal, *revision))
+            .and_then(Op::RequestPut(client::Op::put(rule.key(), rule.value())));
         let name = quote(&rule.prefix);
-        if !client.txn(txn).await.map_err(failed)?.succeeded {
+        if !client.kv().txn(txn).await.map_err(failed)?.succeeded {
             return Err(Problem {
                 reason: PENDING,
                 message: format!("Another client changed the rule for {name}"),

@@ -99,7 +99,7 @@ async fn read(client: &Client, status: &pb::StatusResponse) -> Option<f64> {
     }
 
     let started = Instant::now();
-    let request = pb::RangeRequest { count_only: true, ..client::get("doctor") };
+    let request = pb::RangeRequest { count_only: true, ..client::Op::get("doctor") };
     client.with_timeout(REQUEST_TIMEOUT).call(request).await.ok()?;
     Some(started.elapsed().as_secs_f64())
 }

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
 use super::session::{Session, SessionState};
+use crate::watch::cancel_error;
 use crate::{
     Client, CompareResult, Condition, Error, FilterType, GetOptions, Op, PutOptions, SortOrder, SortTarget,
-    Txn, WatchOptions, cancel_error,
+    Txn, WatchOptions,
 };
 
 /// A member with a stalled disk can answer requests, but leave its watches silent. So a waiter also reads the keys once
@@ -45,7 +46,7 @@ impl Contender {
 
     pub async fn proclaim(&self, create_revision: i64, proposal: Bytes) -> Result<(), Error> {
         let txn = Txn::new().when(self.is_created_at(create_revision)).and_then(self.put_request(proposal));
-        if self.client().txn(txn).await?.succeeded { Ok(()) } else { Err(Error::NotLeader) }
+        if self.client().kv().txn(txn).await?.succeeded { Ok(()) } else { Err(Error::NotLeader) }
     }
 
     /// Returns whether the key still had `mod_revision`. Because of that comparison, a delayed attempt changes nothing.

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
+use super::Session;
 use super::claim::Goal;
+use super::mutex::Mutex;
 use super::observer::Observer;
-use super::{Mutex, Session};
 use crate::{Error, KeyValue};
 
 /// A leader election. The leader publishes a value, called its proposal, that other clients can observe.
@@ -67,13 +68,5 @@ impl<'a> Election<'a> {
 
     fn observer(&self) -> Observer<'_> {
         Observer { client: self.mutex.contender.client(), prefix: self.mutex.contender.prefix.clone() }
-    }
-}
-
-impl Session {
-    /// Like [`Election::new`], but the name is any text or bytes.
-    #[doc(hidden)]
-    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<'_> {
-        Election::new(self, name.as_ref())
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use super::claim::{Goal, Won};
 use super::contender::Contender;
 use super::session::Session;
-use crate::borrowed::copy;
+use crate::kv::copy;
 use crate::{Error, Rpc as _};
 
 /// A lock or a leadership that has been won. It borrows nothing, and keeps its [`Session`] alive.

@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use super::key_task::KeyTasks;
 use crate::connection::is_other_cluster;
+use crate::watch::Watcher;
 use crate::weak_map::WeakMap;
-use crate::{Client, Error, ErrorKind, KeepAlive, Rpc as _, Watcher};
+use crate::{Client, Error, ErrorKind, KeepAlive, Rpc as _};
 
 /// The timeout of the revoke request when closing a session whose lease has probably expired already.
 pub(super) const LOST_LEASE_REVOKE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,6 +8,8 @@ use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use tokio::time::{Instant, timeout};
 
+use super::election::Election;
+use super::mutex::Mutex;
 use super::session::LOST_LEASE_REVOKE_TIMEOUT;
 use super::*;
 use crate::fake::{self, Call, Reply, say};

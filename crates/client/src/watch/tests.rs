@@ -42,9 +42,9 @@ async fn a_watch_that_is_refused_for_its_token_gets_a_new_stream() {
         })
         .await;
 
-        let _early = client.watch_stream("early", WatchOptions::new()).await.unwrap();
-        let _late = client.watch_stream("late", WatchOptions::new()).await.unwrap();
-        let never = client.watch_stream("never", WatchOptions::new()).await;
+        let _early = client.kv().watch("early", WatchOptions::new()).await.unwrap();
+        let _late = client.kv().watch("late", WatchOptions::new()).await.unwrap();
+        let never = client.kv().watch("never", WatchOptions::new()).await;
         assert!(matches!(never, Err(WatchError::Canceled { reason }) if reason.ends_with(text)));
     }
 }

@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::internal::with_prefix;
+use client::prefix_end;
 use client::proto::etcdserverpb as pb;
-use client::{prefix_end, with_prefix};
 use futures_util::future::join_all;
 use memchr::memmem;
 use serde::Deserialize;
@@ -30,7 +31,7 @@ const BUDGET: Duration = Duration::from_millis(150);
 
 /// Returns the latest revision. Without a quorum, it returns one member's revision and marks it as stale.
 pub async fn now(connection: &Connection) -> Result<Value, Refusal> {
-    let read = pb::RangeRequest { count_only: true, ..client::get("\0") };
+    let read = pb::RangeRequest { count_only: true, ..client::Op::get("\0") };
     let answer = match connection.ask_briefly(read).await {
         Ok(answer) => (answer.header, None),
         Err(refusal) if refusal.code == "denied" => (header_from_own_account(connection).await?, None),

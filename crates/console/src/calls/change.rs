@@ -1,13 +1,14 @@
 //! All calls that modify the cluster. A key is written only if it still has the revision that the user last saw.
 
 use bytes::Bytes;
+use client::internal::with_prefix;
 use client::proto::authpb::{Permission, permission};
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::alarm_request::AlarmAction;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request;
 use client::proto::etcdserverpb::response_op::Response;
-use client::{Compare, Txn, with_prefix};
+use client::{Condition, Txn};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use web::Refusal;
@@ -65,7 +66,7 @@ async fn put(connection: &Connection, asked: Put) -> Result<Value, Refusal> {
     let request = pb::PutRequest {
         lease: asked.lease.map_or(0, Id::as_lease),
         ignore_lease: asked.lease.is_none() && asked.seen.0 != 0,
-        ..client::put(asked.key.0.clone(), asked.value.0)
+        ..client::Op::put(&asked.key.0, asked.value.0)
     };
     if_unchanged(connection, asked.key, asked.seen, Request::RequestPut(request)).await
 }
@@ -80,7 +81,7 @@ struct Restore {
 
 /// Restores an old value exactly. The value does not pass through the browser.
 async fn restore(connection: &Connection, asked: Restore) -> Result<Value, Refusal> {
-    let old = pb::RangeRequest { revision: asked.revision.0, ..client::get(asked.key.0.clone()) };
+    let old = pb::RangeRequest { revision: asked.revision.0, ..client::Op::get(&asked.key.0) };
     let old = connection.read(old).await?;
     let Some(old) = old.kvs.into_iter().next() else {
         return Err(Refusal::new(
@@ -115,18 +116,18 @@ async fn rename(connection: &Connection, asked: Rename) -> Result<Value, Refusal
     if old == new {
         return Err(conflict("the key already has this name"));
     }
-    let answer = connection.ask(client::get(old.clone())).await?;
+    let answer = connection.ask(client::Op::get(&old)).await?;
     let kv =
         answer.kvs.into_iter().next().filter(|kv| kv.mod_revision == asked.seen.0).ok_or_else(changed)?;
     let is_object = objects::scope_above(connection, &old).await?.object(&kv).is_some();
 
-    let delete_old = Request::RequestDeleteRange(client::delete(old.clone()));
-    let put = pb::PutRequest { lease: kv.lease, ..client::put(new.clone(), kv.value) };
+    let delete_old = Request::RequestDeleteRange(client::Op::delete(&old));
+    let put = pb::PutRequest { lease: kv.lease, ..client::Op::put(&new, kv.value) };
     let txn = Txn::new()
-        .when(Compare::mod_revision(old.clone(), CompareResult::Equal, asked.seen.0))
-        .when(Compare::create_revision(new.clone(), CompareResult::Equal, 0))
+        .when(Condition::mod_revision(&old, CompareResult::Equal, asked.seen.0))
+        .when(Condition::create_revision(&new, CompareResult::Equal, 0))
         .and_then(Request::RequestPut(put))
-        .or_else(Request::RequestRange(pb::RangeRequest { count_only: true, ..client::get(new) }));
+        .or_else(Request::RequestRange(pb::RangeRequest { count_only: true, ..client::Op::get(new) }));
     let txn = if is_object { txn } else { txn.and_then(delete_old.clone()) };
     let answer = connection.ask(txn.build()).await?;
     if answer.succeeded {
@@ -154,7 +155,7 @@ struct Delete {
 }
 
 async fn delete(connection: &Connection, asked: Delete) -> Result<Value, Refusal> {
-    let request = client::delete(asked.key.0.clone());
+    let request = client::Op::delete(&asked.key.0);
     if_unchanged(connection, asked.key, asked.seen, Request::RequestDeleteRange(request)).await
 }
 
@@ -167,10 +168,11 @@ async fn if_unchanged(
     change: Request,
 ) -> Result<Value, Refusal> {
     let compare = match seen.0 {
-        0 => Compare::create_revision(key.0.clone(), CompareResult::Equal, 0),
-        seen => Compare::mod_revision(key.0.clone(), CompareResult::Equal, seen),
+        0 => Condition::create_revision(&key.0, CompareResult::Equal, 0),
+        seen => Condition::mod_revision(&key.0, CompareResult::Equal, seen),
     };
-    let txn = Txn::new().when(compare).and_then(change).or_else(Request::RequestRange(client::get(key.0)));
+    let txn =
+        Txn::new().when(compare).and_then(change).or_else(Request::RequestRange(client::Op::get(key.0)));
     let answer = connection.ask(txn.build()).await?;
     if answer.succeeded {
         return Ok(json!({ "revision": Long(answer.header.map_or(0, |header| header.revision)) }));

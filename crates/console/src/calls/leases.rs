@@ -74,7 +74,7 @@ pub async fn locks(connection: &Connection) -> Result<Value, Refusal> {
             let lease = lease?;
             let end = format!("/{:x}", lease.id);
             for key in lease.keys.iter().filter(|key| key.ends_with(end.as_bytes())) {
-                let answer = connection.ask(client::get(key.clone())).await?;
+                let answer = connection.ask(client::Op::get(key)).await?;
                 let Some(kv) = answer.kvs.first() else { continue };
                 let holder = json!({
                     "key": octets(key),

@@ -31,7 +31,7 @@ pub async fn scope_above(connection: &Connection, key: &[u8]) -> Result<Scope, R
 
 async fn learn_root(connection: &Connection, scope: &mut Scope, key: Bytes) -> Result<(), Refusal> {
     if scope.roots.candidate(&key).is_some() {
-        match connection.ask(client::get(key)).await {
+        match connection.ask(client::Op::get(key)).await {
             Ok(found) => found.kvs.iter().for_each(|kv| scope.roots.learn(&kv.key, &kv.value)),
             Err(refusal) if refusal.code == "denied" => {}
             Err(refusal) => return Err(refusal),
@@ -58,8 +58,7 @@ pub async fn delete_span(connection: &Connection, span: Span) -> Result<i64, Ref
     let (containers, contents): (Vec<_>, Vec<_>) =
         objects.into_iter().partition(|key| scope.is_container(key));
     for concurrent in contents.chunks(MAX_CONCURRENT_DELETIONS).chain(containers.chunks(1)) {
-        let answers =
-            join_all(concurrent.iter().map(|key| connection.ask(client::delete(key.clone())))).await;
+        let answers = join_all(concurrent.iter().map(|key| connection.ask(client::Op::delete(key)))).await;
         deleted += answers.iter().flatten().map(|answer| answer.deleted).sum::<i64>();
 
         if let Some(refusal) = answers.into_iter().find_map(Result::err) {
@@ -93,7 +92,7 @@ async fn objects_among(
     for key in keys {
         let Some(resource) = scope.roots.locate(key).map(|location| location.resource_id()) else { continue };
         if !has_objects.contains_key(&resource) {
-            let found = connection.ask(client::get(key.clone())).await?;
+            let found = connection.ask(client::Op::get(key)).await?;
             has_objects.extend(found.kvs.first().map(|kv| (resource, scope.object(kv).is_some())));
         }
         if has_objects.get(&resource) == Some(&true) {
@@ -111,7 +110,7 @@ async fn delete_others(connection: &Connection, keys: &[Bytes], objects: &[Bytes
             let range_end = [&last[..], b"\0"].concat().into();
             txn = txn.and_then(Request::RequestDeleteRange(pb::DeleteRangeRequest {
                 range_end,
-                ..client::delete(first.clone())
+                ..client::Op::delete(first)
             }));
         }
     }

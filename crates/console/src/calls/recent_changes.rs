@@ -5,11 +5,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use client::internal::cancel_error;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::watch_create_request::FilterType;
 use client::proto::etcdserverpb::watch_request::RequestUnion;
 use client::proto::mvccpb::event::EventType;
-use client::{Error, cancel_error, is_progress};
+use client::{Error, is_progress};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -94,10 +95,11 @@ async fn read(connection: &Connection, asked: &Changes, from: i64) -> Result<Rea
     }));
     let deadline = Instant::now() + connection.settings.patience * 2;
     let opened = connection.client.open_stream(UnboundedReceiverStream::new(queue), WATCH, false);
-    let mut answers: client::Streaming<pb::WatchResponse> = timeout(connection.settings.patience, opened)
-        .await
-        .map_err(|_| refused(Error::DeadlineExceeded))?
-        .map_err(refused)?;
+    let mut answers: client::internal::Streaming<pb::WatchResponse> =
+        timeout(connection.settings.patience, opened)
+            .await
+            .map_err(|_| refused(Error::DeadlineExceeded))?
+            .map_err(refused)?;
     let mut changes = VecDeque::new();
     let mut count = 0;
     let mut mass_deletions = MassDeletions::default();

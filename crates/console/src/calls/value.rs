@@ -28,7 +28,7 @@ pub struct Get {
 /// serializable read and marks the result as stale.
 pub async fn get(connection: &Connection, asked: Get) -> Result<Value, Refusal> {
     let request =
-        pb::RangeRequest { revision: asked.revision.unwrap_or_default().0, ..client::get(asked.key.0) };
+        pb::RangeRequest { revision: asked.revision.unwrap_or_default().0, ..client::Op::get(asked.key.0) };
     let (answer, stale) = match request.revision {
         0 => match connection.ask_briefly(request.clone()).await {
             Err(refusal) if refusal.code == "no-leader" => (
@@ -79,7 +79,7 @@ pub struct History {
 pub async fn history(connection: &Connection, asked: History) -> Result<Value, Refusal> {
     let (mut versions, mut revision) = (Vec::new(), asked.revision.0);
     while versions.len() < VERSIONS {
-        let read = pb::RangeRequest { revision, ..client::get(asked.key.0.clone()) };
+        let read = pb::RangeRequest { revision, ..client::Op::get(&asked.key.0) };
         let answer = match connection.read(read).await {
             Err(refusal) if refusal.code == "compacted" => {
                 return Ok(json!({ "versions": versions, "next": null, "end": "compacted" }));

@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use client::internal::{Address, Encryption};
 use client::proto::etcdserverpb as pb;
-use client::{Address, Client, Code, Credentials, Encryption};
+use client::{Client, Code, Credentials};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
@@ -18,7 +19,7 @@ const LOGIN_FAILED: &str = "login failed";
 
 /// Returns whether connections to this endpoint use TLS.
 pub fn is_encrypted(access: &Access, url: &str) -> bool {
-    match client::Endpoint::parse(url).encryption {
+    match client::internal::Endpoint::parse(url).encryption {
         Encryption::Always => true,
         Encryption::Never => false,
         Encryption::IfAsked => access.options.tls.is_some(),
@@ -34,7 +35,7 @@ pub async fn inspect(
 ) -> Endpoint {
     let encrypted = is_encrypted(access, &url);
     let mut endpoint = Endpoint { advertised_by, encrypted, url, ..Endpoint::default() };
-    let parsed = client::Endpoint::parse(&endpoint.url);
+    let parsed = client::internal::Endpoint::parse(&endpoint.url);
     endpoint.addresses = dial(&parsed.address, access.dial_timeout()).await;
     let addresses = endpoint.addresses.known().into_iter().flatten();
     endpoint.is_here = addresses.into_iter().any(|(address, _)| is_here(address));
@@ -84,7 +85,7 @@ pub async fn inspect(
 }
 
 /// Returns the client URLs from `/members`. Only peer ports serve that path, so other ports yield an empty list.
-async fn client_urls(access: &Access, endpoint: &client::Endpoint, encrypted: bool) -> Vec<String> {
+async fn client_urls(access: &Access, endpoint: &client::internal::Endpoint, encrypted: bool) -> Vec<String> {
     let page = http::get(access, endpoint, encrypted, "/members").await;
     let body = page.ok().filter(|page| page.is_ok).map(|page| page.body).unwrap_or_default();
     let members: Vec<serde_json::Value> = serde_json::from_str(&body).unwrap_or_default();
@@ -105,7 +106,7 @@ pub async fn dial(address: &Address, limit: Duration) -> Seen<Vec<(String, Seen<
     };
     let late = move |_| format!("no connection within {limit:?}");
     if http::is_proxied(host) {
-        let dialled = timeout(limit, client::dial(host)).await.map_err(late).flatten();
+        let dialled = timeout(limit, client::internal::dial(host)).await.map_err(late).flatten();
         return Seen::Known(vec![(host.clone(), dialled.map(drop).into())]);
     }
     let resolved = match timeout(limit, lookup_host(host)).await {
@@ -144,7 +145,7 @@ fn is_here(address: &str) -> bool {
 }
 
 /// Fetches the server's certificate without verifying it, so that the checks can explain why verification fails.
-async fn certificate(access: &Access, endpoint: &client::Endpoint) -> Result<Certificate, String> {
+async fn certificate(access: &Access, endpoint: &client::internal::Endpoint) -> Result<Certificate, String> {
     let settings = client::tls::Settings { insecure_skip_verify: true, ..access.tls.clone() };
     let shown = http::connect_encrypted(&settings, endpoint, access.patience).await?;
     let certificates = shown.get_ref().1.peer_certificates().unwrap_or_default();
@@ -152,7 +153,11 @@ async fn certificate(access: &Access, endpoint: &client::Endpoint) -> Result<Cer
     client::tls::CertificateInfo::of(first).map(Certificate::from).map_err(|error| error.to_string())
 }
 
-pub async fn speaks_otherwise(access: &Access, endpoint: &client::Endpoint, encrypted: bool) -> bool {
+pub async fn speaks_otherwise(
+    access: &Access,
+    endpoint: &client::internal::Endpoint,
+    encrypted: bool,
+) -> bool {
     match encrypted {
         true => http::get(access, endpoint, false, "/version").await.is_ok_and(|page| page.is_ok),
         false => certificate(access, endpoint).await.is_ok(),
@@ -247,7 +252,7 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
 /// permissions only after it has confirmed the read with a quorum.
 pub async fn read(client: &Client) -> Result<f64, client::Error> {
     let start = Instant::now();
-    let request = pb::RangeRequest { count_only: true, ..client::get("doctor") };
+    let request = pb::RangeRequest { count_only: true, ..client::Op::get("doctor") };
     match client.call(request).await {
         Err(error) if error.code() != Some(Code::PermissionDenied) => Err(error),
         _ => Ok(start.elapsed().as_secs_f64()),
@@ -256,7 +261,7 @@ pub async fn read(client: &Client) -> Result<f64, client::Error> {
 
 /// Returns whether a client without a certificate or password can read a key.
 async fn open_to_all(access: &Arc<Access>, url: &str) -> Result<bool, String> {
-    let parsed = client::Endpoint::parse(url);
+    let parsed = client::internal::Endpoint::parse(url);
     let mut options = access.options.clone();
     let bare =
         client::tls::Settings { cert_file: String::new(), key_file: String::new(), ..access.tls.clone() };
@@ -270,7 +275,7 @@ async fn open_to_all(access: &Arc<Access>, url: &str) -> Result<bool, String> {
     }
     let stranger = Access { options, tls: bare, patience: access.patience };
     let client = stranger.client(url, Credentials::None).await.map_err(|error| error.to_string())?;
-    let request = pb::RangeRequest { count_only: true, serializable: true, ..client::get("doctor") };
+    let request = pb::RangeRequest { count_only: true, serializable: true, ..client::Op::get("doctor") };
     match client.call(request).await {
         Ok(_) => Ok(true),
         Err(error) if is_refusal(&error.to_string()) => Ok(false),
@@ -281,7 +286,8 @@ async fn open_to_all(access: &Arc<Access>, url: &str) -> Result<bool, String> {
 /// Fetches one sample of a member's metrics.
 pub async fn metrics(access: &Access, url: &str) -> Result<Metrics, String> {
     let page =
-        http::get(access, &client::Endpoint::parse(url), is_encrypted(access, url), "/metrics").await?;
+        http::get(access, &client::internal::Endpoint::parse(url), is_encrypted(access, url), "/metrics")
+            .await?;
     match page.is_ok {
         // On a busy machine, parsing could make the concurrent requests miss their deadlines.
         true => tokio::task::spawn_blocking(move || Metrics::parse(&page.body))

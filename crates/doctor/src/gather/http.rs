@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use client::Address;
+use client::internal::Address;
 use client::tls::{ClientStream, Connector, Settings, explain};
 use http::header;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -38,7 +38,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 /// Sends a GET request. Errors use Go's wording, like those of the other tools.
 pub async fn get(
     access: &Access,
-    endpoint: &client::Endpoint,
+    endpoint: &client::internal::Endpoint,
     encrypted: bool,
     path: &str,
 ) -> Result<Page, String> {
@@ -61,10 +61,10 @@ pub fn is_proxied(host: &str) -> bool {
     rules.proxy_for(true, host).is_some()
 }
 
-async fn connect(endpoint: &client::Endpoint) -> io::Result<Box<dyn Stream>> {
+async fn connect(endpoint: &client::internal::Endpoint) -> io::Result<Box<dyn Stream>> {
     Ok(match &endpoint.address {
         Address::Tcp(host) if is_proxied(host) => {
-            Box::new(client::dial(host).await.map_err(io::Error::other)?)
+            Box::new(client::internal::dial(host).await.map_err(io::Error::other)?)
         }
         Address::Tcp(host) => Box::new(dns::dial::connect(host).await?),
         Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
@@ -74,7 +74,7 @@ async fn connect(endpoint: &client::Endpoint) -> io::Result<Box<dyn Stream>> {
 /// Opens a TLS connection with these settings.
 pub async fn connect_encrypted(
     settings: &Settings,
-    endpoint: &client::Endpoint,
+    endpoint: &client::internal::Endpoint,
     limit: Duration,
 ) -> Result<ClientStream<Box<dyn Stream>>, String> {
     let connector = load_connector(settings).await?;
@@ -92,7 +92,7 @@ async fn load_connector(settings: &Settings) -> Result<Connector, String> {
 
 async fn handshake(
     connector: &Connector,
-    endpoint: &client::Endpoint,
+    endpoint: &client::internal::Endpoint,
 ) -> Result<ClientStream<Box<dyn Stream>>, String> {
     let stream = connect(endpoint).await.map_err(|error| explain(&error))?;
     // The connector's errors already use Go's wording.
@@ -105,7 +105,7 @@ async fn fetch(
     path: &str,
 ) -> Result<Page, Box<dyn Error + Send + Sync>> {
     let asked = SystemTime::now();
-    let answer = client::http1::get(stream, host, path, MAX_BODY_BYTES).await?;
+    let answer = client::internal::http1::get(stream, host, path, MAX_BODY_BYTES).await?;
     let halfway = asked + asked.elapsed().unwrap_or_default() / 2;
 
     let date = answer.headers().get(header::DATE).and_then(|date| {

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use client::internal::Streaming;
 use client::proto::etcdserverpb as pb;
 use client::proto::mvccpb::KeyValue;
-use client::{Client, Error, Options, Streaming};
+use client::{Client, Error, Options};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt as _;
 
@@ -133,7 +134,7 @@ pub async fn writes(access: &Access, url: &str, revision: i64, time: Duration) -
     let mut answers = watch(&client, create).await?;
     while let Ok(answer) = timeout_at(start + time, answers.message()).await {
         let Some(answer) = answer? else { break };
-        if let Some(error) = client::cancel_error(&answer) {
+        if let Some(error) = client::internal::cancel_error(&answer) {
             return Err(error);
         }
         for kv in answer.events.into_iter().filter_map(|event| event.kv) {
@@ -175,7 +176,7 @@ pub async fn idle_watch(access: &Access, url: &str, time: Duration) -> Result<Op
     loop {
         match timeout_at(start + time, answers.message()).await {
             Err(_) => return Ok(None),
-            Ok(Ok(Some(answer))) => client::cancel_error(&answer).map_or(Ok(()), Err)?,
+            Ok(Ok(Some(answer))) => client::internal::cancel_error(&answer).map_or(Ok(()), Err)?,
             Ok(_) => return Ok(Some(start.elapsed().as_secs_f64())),
         }
     }

@@ -63,7 +63,8 @@ fn inferred(observed: &Observed) -> Vec<PeerPort> {
 /// which the member's process listens, if they are known. If they are not, port 2380 is assumed for a client port of
 /// 2379.
 fn likely_peer_urls(endpoint: &Endpoint, mut ports: Vec<String>) -> Vec<String> {
-    let client::Address::Tcp(address) = client::Endpoint::parse(&endpoint.url).address else {
+    let client::internal::Address::Tcp(address) = client::internal::Endpoint::parse(&endpoint.url).address
+    else {
         return Vec::new();
     };
     let Some((host, client_port)) = address.rsplit_once(':') else { return Vec::new() };
@@ -74,7 +75,7 @@ fn likely_peer_urls(endpoint: &Endpoint, mut ports: Vec<String>) -> Vec<String> 
 }
 
 async fn probe(access: Arc<Access>, url: String, now: i64) -> PeerPort {
-    let parsed = client::Endpoint::parse(&url);
+    let parsed = client::internal::Endpoint::parse(&url);
     let addresses = endpoint::dial(&parsed.address, access.dial_timeout()).await;
     let dialled = Endpoint { addresses, ..Endpoint::default() };
     let mut port = PeerPort { url, ..PeerPort::default() };
@@ -83,7 +84,7 @@ async fn probe(access: Arc<Access>, url: String, now: i64) -> PeerPort {
         return port;
     }
     port.connection = Seen::Known(());
-    if parsed.encryption != client::Encryption::Always {
+    if parsed.encryption != client::internal::Encryption::Always {
         let page = http::get(&access, &parsed, false, "/version").await;
         let is_refused = page.map_or_else(|reason| !reason.starts_with(http::TIMED_OUT), |page| !page.is_ok);
         port.wrong_scheme = is_refused && endpoint::speaks_otherwise(&access, &parsed, false).await;

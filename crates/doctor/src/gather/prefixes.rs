@@ -25,7 +25,7 @@ pub async fn count_rules(access: &Access, url: &str) -> Result<u64, Error> {
         range_end: RULE_RANGE_END.into(),
         count_only: true,
         serializable: true,
-        ..client::get(RULE_PREFIX)
+        ..client::Op::get(RULE_PREFIX)
     };
     Ok(client.call(request).await?.count.unsigned_abs())
 }
@@ -70,13 +70,13 @@ pub async fn large(access: &Access, observed: &Observed) -> Seen<Option<LargePre
 async fn holds_kubernetes(access: &Access, url: &str, prefix: &[u8]) -> Result<bool, Error> {
     let client = access.client(url, access.options.credentials.clone()).await?;
     let first_key = |prefix: Vec<u8>| {
-        let (key, range_end) = client::with_prefix(prefix);
+        let (key, range_end) = client::internal::with_prefix(prefix);
         client.call(pb::RangeRequest {
             range_end,
             limit: 1,
             keys_only: true,
             serializable: true,
-            ..client::get(key)
+            ..client::Op::get(key)
         })
     };
     let Some(first) = first_key(prefix.to_vec()).await?.kvs.pop() else { return Ok(false) };

@@ -105,7 +105,7 @@ pub(super) fn check_own_certificate(access: &Access, endpoint: &mut Endpoint) {
 
 /// Runs the health checks that need no login. Returns `None` if the port does not serve them.
 pub(super) async fn readiness(access: &Access, endpoint: &Endpoint) -> Option<Result<(), String>> {
-    let parsed = client::Endpoint::parse(&endpoint.url);
+    let parsed = client::internal::Endpoint::parse(&endpoint.url);
     let get = |path| http::get(access, &parsed, endpoint.encrypted, path);
 
     // Only /health covers the NOSPACE alarm, and reports a missing leader without a delay.

@@ -12,7 +12,7 @@
 //! With `--listen-client-http-urls`, the advertised URL has no `/metrics`. If no login is possible, `/readyz` and
 //! `/health` can show that the cluster accepts writes, but not that a member is healthy.
 
-use client::Encryption;
+use client::internal::Encryption;
 use client::proto::retcdpb::member_report::{self, CatchUp, Comparison, Links, Rollback};
 use types::Version;
 
@@ -65,7 +65,9 @@ impl Observed {
 
         let texts = match report.tls {
             Some(tls) => tls.unchecked,
-            None if urls.any(|url| client::Endpoint::parse(url).encryption == Encryption::Always) => {
+            None if urls
+                .any(|url| client::internal::Endpoint::parse(url).encryption == Encryption::Always) =>
+            {
                 vec![
                     "its TLS files. Only retcd after 0.6.0 reports on them, and only to the root role"
                         .to_owned(),

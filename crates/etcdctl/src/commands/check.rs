@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use client::internal::with_prefix;
 use client::proto::etcdserverpb as pb;
-use client::{Client, put, with_prefix};
+use client::{Client, Op};
 use doctor::gather::{Access, metrics};
 use gotext::quote;
 use tokio::signal::unix::SignalKind;
@@ -253,7 +254,7 @@ fn write(prefix: &Bytes, key_bytes: usize, value_bytes: usize) -> pb::PutRequest
     let mut key = prefix.to_vec();
     key.extend_from_slice(&random.to_le_bytes());
     key.resize(prefix.len() + key_bytes, 0);
-    put(key, vec![0; value_bytes])
+    Op::put(key, vec![0; value_bytes])
 }
 
 /// One task per client. All tasks take their requests from one queue.

@@ -45,7 +45,7 @@ async fn health_of(settings: Settings, endpoint: String) -> Health {
         }
     };
     let start = Instant::now();
-    let read = client.get("health").await;
+    let read = client.kv().get("health").await;
     let took = GoDuration::from(start.elapsed()).to_string();
     // A read that is denied has still passed through consensus, so the member is healthy.
     let refused = |error: &client::Error| error.code() == Some(Code::PermissionDenied);

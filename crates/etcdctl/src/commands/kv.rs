@@ -4,9 +4,9 @@ use std::io::{IsTerminal as _, Read as _};
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::internal::with_prefix;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use client::with_prefix;
 use gotext::quote;
 
 use crate::advice;

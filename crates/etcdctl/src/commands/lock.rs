@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Client;
-use client::concurrency::{Election, Mutex, Session as Lease};
+use client::concurrency::Session as Lease;
+use client::internal::{Election, Mutex};
 
 use super::program;
 use super::signals::Signals;
@@ -114,7 +115,7 @@ async fn hold_lock(
             never = warn_on_expiry(lease) => match never {},
         };
     }
-    let response = guard.during(client.get(mutex.key().clone())).await?;
+    let response = guard.during(client.kv().get(mutex.key().clone())).await?;
     if response.kvs.is_empty() {
         return Err(Failure::new(ERROR, "lock lost on init"));
     }
@@ -199,7 +200,7 @@ async fn campaign(
         elected => elected?,
     }
     guard.confirm(client).await?;
-    let response = guard.during(client.get(election.key().clone())).await?;
+    let response = guard.during(client.kv().get(election.key().clone())).await?;
     if response.kvs.is_empty() {
         return Err(Failure::new(ERROR, guard.expired));
     }

@@ -10,11 +10,12 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::internal::{Watch, cancel_error, with_prefix};
 use client::proto::etcdserverpb as pb;
-use client::proto::etcdserverpb::request_op::Request as Op;
+use client::proto::etcdserverpb::request_op::Request;
 use client::proto::mvccpb::Event;
 use client::proto::mvccpb::event::EventType;
-use client::{Client, Code, Options, Watch, cancel_error, delete, put, with_prefix};
+use client::{Client, Code, Op, Options};
 use prefix_quota::is_rule_key;
 
 use crate::advice;
@@ -128,7 +129,7 @@ impl Mirror {
             // A later change is left to the watch, so that no key returns to an older value.
             for kv in page.kvs.iter().filter(|kv| kv.mod_revision <= revision) {
                 let Some(key) = self.renamed(&kv.key) else { continue };
-                self.write(put(key, kv.value.clone())).await?;
+                self.write(Op::put(key, &kv.value)).await?;
                 self.count();
             }
 
@@ -194,8 +195,8 @@ impl Mirror {
             let Some(kv) = event.kv.as_ref().filter(|&kv| seen.insert(&kv.key[..])) else { continue };
             let Some(key) = self.renamed(&kv.key) else { continue };
             let request = match event.r#type() {
-                EventType::Put => Op::RequestPut(put(key, kv.value.clone())),
-                EventType::Delete => Op::RequestDeleteRange(delete(key)),
+                EventType::Put => Request::RequestPut(Op::put(key, &kv.value)),
+                EventType::Delete => Request::RequestDeleteRange(Op::delete(key)),
             };
             operations.push(pb::RequestOp { request: Some(request) });
             self.count();

@@ -13,7 +13,7 @@ use std::io::{BufRead, BufReader, IsTerminal as _};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Compare;
+use client::Condition;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request as Op;
@@ -210,11 +210,11 @@ fn parse_compare(whole: &Line) -> Result<pb::Compare, Failure> {
     let bad_number = |_| invalid(format!("invalid txn compare request: {shown}"));
     let number = || gotext::int(&lossy(&value), 10).map_err(bad_number);
     Ok(match &target[..] {
-        "ver" | "version" => Compare::key_version(key, result, number()?),
-        "c" | "create" => Compare::create_revision(key, result, number()?),
-        "m" | "mod" => Compare::mod_revision(key, result, number()?),
-        "val" | "value" => Compare::value(key, result, value),
-        "lease" => Compare::lease(key, result, lease_id(&lossy(&value)).map_err(bad_number)?),
+        "ver" | "version" => Condition::key_version(key, result, number()?),
+        "c" | "create" => Condition::create_revision(key, result, number()?),
+        "m" | "mod" => Condition::mod_revision(key, result, number()?),
+        "val" | "value" => Condition::value(key, result, value),
+        "lease" => Condition::lease(key, result, lease_id(&lossy(&value)).map_err(bad_number)?),
         _ => return Err(invalid(format!("malformed comparison: {shown} (unknown target {target})"))),
     })
 }

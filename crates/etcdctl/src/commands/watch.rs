@@ -1,9 +1,10 @@
 //! `watch`, which takes its keys from the arguments, from the environment, or interactively from stdin.
 
 use bytes::Bytes;
+use client::internal::{Watch, cancel_error, with_prefix};
+use client::is_progress;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::watch_create_request::FilterType;
-use client::{Watch, cancel_error, is_progress, with_prefix};
 use gotext::quote;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 

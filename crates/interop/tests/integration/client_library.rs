@@ -79,7 +79,7 @@ fn the_leader_of_an_election_is_found_and_followed_without_a_session() -> Result
 
         let session = Session::new(&client, 600).await?;
         let _similar_name = session.campaign("jobs", "other").await?;
-        let mut election = session.election("job");
+        let mut election = client::internal::Election::new(&session, b"job");
         election.campaign("first".into()).await?;
         assert_eq!(timeout(WAIT_TIMEOUT, proposals.recv()).await?.context("no leader")?, "first");
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use client::concurrency::{Mutex, Session};
+use client::concurrency::Session;
+use client::internal::{Mutex, cancel_error};
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request;
-use client::{Client, Compare, Txn, cancel_error};
+use client::{Client, Condition, Txn};
 use tokio::time::{sleep, timeout};
 
 use super::Stage;
@@ -35,7 +36,8 @@ pub async fn watch(stage: &Stage) -> anyhow::Result<()> {
     let mut revisions = Vec::new();
     for color in ["red", "green", "blue"] {
         stage.act(format!("put color {color}")).await?;
-        revisions.push(client.get("color").await?.kvs.first().context("the key is missing")?.mod_revision);
+        revisions
+            .push(client.kv().get("color").await?.kvs.first().context("the key is missing")?.mod_revision);
     }
     let (first, last) = (revisions[0], revisions[2]);
     stage.next(format!("A watch can start at an old revision: etcdctl watch color --rev={first}")).await;
@@ -158,16 +160,16 @@ pub async fn transaction(stage: &Stage) -> anyhow::Result<()> {
 
 /// Returns the counter and its mod revision.
 async fn read(client: &Client) -> anyhow::Result<(u64, i64)> {
-    let answer = client.get("visitors").await?;
+    let answer = client.kv().get("visitors").await?;
     let found = answer.kvs.first().context("the counter is missing")?;
     Ok((cli::text::lossy(&found.value).parse()?, found.mod_revision))
 }
 
 /// Increments the counter if it has not changed since it was read.
 async fn raise(client: &Client, (count, revision): (u64, i64)) -> anyhow::Result<bool> {
-    let unchanged = Compare::mod_revision("visitors", CompareResult::Equal, revision);
-    let write = Request::RequestPut(client::put("visitors", (count + 1).to_string()));
-    Ok(client.txn(Txn::new().when(unchanged).and_then(write)).await?.succeeded)
+    let unchanged = Condition::mod_revision("visitors", CompareResult::Equal, revision);
+    let write = Request::RequestPut(client::Op::put("visitors", (count + 1).to_string()));
+    Ok(client.kv().txn(Txn::new().when(unchanged).and_then(write)).await?.succeeded)
 }
 
 pub async fn full(stage: &Stage) -> anyhow::Result<()> {
@@ -181,7 +183,7 @@ pub async fn full(stage: &Stage) -> anyhow::Result<()> {
     let value = vec![b'x'; BIG_VALUE_BYTES];
     let mut writes = 0;
     let error = loop {
-        match client.put("big", value.clone()).await {
+        match client.kv().put("big", value.clone()).await {
             Ok(_) => writes += 1,
             Err(error) => break error,
         }
@@ -189,13 +191,13 @@ pub async fn full(stage: &Stage) -> anyhow::Result<()> {
     };
     ensure!(error.is_server("mvcc: database space exceeded"), "write {writes} failed with: {error}");
     stage.seen(format!("After {writes} writes: {error}"));
-    ensure!(stage.client(leader)?.put("small", "one").await.is_err(), "a small write still works");
+    ensure!(stage.client(leader)?.kv().put("small", "one").await.is_err(), "a small write still works");
     stage.read(leader, "big", false).await??.context("the key cannot be read")?;
     stage.seen("The NOSPACE alarm now blocks all writes, even small ones. Reads still work.");
     stage
         .next("Recovery takes three steps. Step 1 is to compact the history: etcdctl compact REVISION")
         .await;
-    let revision = client.get("big").await?.header.context("the response has no header")?.revision;
+    let revision = client.kv().get("big").await?.header.context("the response has no header")?.revision;
     client.call(pb::CompactionRequest { revision, physical: true }).await?;
     stage.seen("The database files now contain free pages, but they have not shrunk.");
     stage.next("Step 2 is to defragment each member: etcdctl defrag --cluster").await;

@@ -70,7 +70,7 @@ pub async fn majority(stage: &Stage) -> anyhow::Result<()> {
 
 /// Checks that a write through this member fails.
 async fn no_write(stage: &Stage, at: usize) -> anyhow::Result<()> {
-    let answer = stage.client(at)?.put("lonely", "write").await;
+    let answer = stage.client(at)?.kv().put("lonely", "write").await;
     ensure!(answer.is_err(), "the write succeeded without a quorum");
     Ok(())
 }
@@ -118,7 +118,7 @@ pub async fn split(stage: &Stage) -> anyhow::Result<()> {
     stage.say(format!(
         "A client writes the key \"lost\" through {old_name}, which may still believe that it is the leader."
     ));
-    let answer = stage.client(old.number)?.put("lost", "never").await;
+    let answer = stage.client(old.number)?.kv().put("lost", "never").await;
     ensure!(answer.is_err(), "a write on the minority side succeeded");
     stage.seen("The write times out, because two of five members are not a quorum.");
     let new = another_leader(stage, old).await?;
@@ -132,7 +132,7 @@ pub async fn split(stage: &Stage) -> anyhow::Result<()> {
     stage.seen(format!("{old_name} has noticed that it cannot reach a quorum, and has stepped down."));
     stage.say("For a moment, two members may both believe that they are the leader. Only the one with a quorum can commit writes.");
     ensure!(
-        stage.client(new.number)?.put("kept", "for ever").await.is_ok(),
+        stage.client(new.number)?.kv().put("kept", "for ever").await.is_ok(),
         "a write on the majority side failed"
     );
     stage.seen("On the majority side, writing the key \"kept\" succeeds.");
@@ -235,7 +235,7 @@ async fn write_that_happens(stage: &Stage) -> anyhow::Result<Leader> {
 
 /// Makes a write, and checks that its outcome is unknown to the client.
 async fn unknown(stage: &Stage, at: usize, key: &str) -> anyhow::Result<()> {
-    let answer = stage.client(at)?.put(key.to_owned(), "?").await;
+    let answer = stage.client(at)?.kv().put(key, "?").await;
     ensure!(Outcome::of(&answer) == Outcome::Unknown, "expected a timeout, but the client got {answer:?}");
     Ok(())
 }

@@ -305,7 +305,7 @@ impl Stage {
     async fn write(&self, key: &str, value: &str) -> anyhow::Result<()> {
         let wrote = async || {
             for number in self.play.running() {
-                if self.client(number).ok()?.put(key.to_owned(), value.to_owned()).await.is_ok() {
+                if self.client(number).ok()?.kv().put(key, value).await.is_ok() {
                     return Some(());
                 }
             }
@@ -319,7 +319,7 @@ impl Stage {
         let client = self.client(number)?;
         let wrote = async || {
             let client = client.with_timeout(self.request_timeout());
-            client.put(key.to_owned(), value.to_owned()).await.ok().map(|_| ())
+            client.kv().put(key, value).await.ok().map(|_| ())
         };
         self.play.until("a write succeeds", wrote).await
     }
@@ -331,7 +331,7 @@ impl Stage {
         key: &str,
         serializable: bool,
     ) -> anyhow::Result<Result<Option<String>, client::Error>> {
-        let request = pb::RangeRequest { serializable, ..client::get(key.to_owned()) };
+        let request = pb::RangeRequest { serializable, ..client::Op::get(key) };
         let answer = self.client(number)?.call(request).await;
         Ok(answer.map(|answer| answer.kvs.first().map(|found| cli::text::lossy(&found.value))))
     }

@@ -76,7 +76,7 @@ async fn quick_write(stage: &Stage, at: usize) -> anyhow::Result<Duration> {
 async fn timed_write(stage: &Stage, at: usize) -> anyhow::Result<Duration> {
     let client = stage.play.client(at)?.with_timeout(SLOW_WRITE_TIMEOUT);
     let started = Instant::now();
-    client.put("timed", "write").await?;
+    client.kv().put("timed", "write").await?;
     Ok(started.elapsed())
 }
 
@@ -96,7 +96,8 @@ pub async fn slow_follower(stage: &Stage) -> anyhow::Result<()> {
     let client = play.client(leader)?;
     for first in (0..MISSED).step_by(AT_ONCE) {
         let client = client.with_timeout(SLOW_WRITE_TIMEOUT);
-        let writes = (first..first + AT_ONCE).map(|number| client.put(format!("missed/{number:03}"), "x"));
+        let writes =
+            (first..first + AT_ONCE).map(|number| client.kv().put(format!("missed/{number:03}"), "x"));
         for written in join_all(writes).await {
             written?;
         }

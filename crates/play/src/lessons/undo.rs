@@ -24,9 +24,9 @@ pub async fn undo(stage: &Stage) -> anyhow::Result<()> {
     stage.say("The nightly snapshot has the key shop/apples. The keys shop/pears and shop/plums were written after it.");
 
     stage.next("Next, you make a mistake: etcdctl del shop/ --prefix").await;
-    let (key, range_end) = client::with_prefix("shop/");
+    let (key, range_end) = client::internal::with_prefix("shop/");
     let deleted =
-        stage.client(member)?.call(pb::DeleteRangeRequest { range_end, ..client::delete(key) }).await?;
+        stage.client(member)?.call(pb::DeleteRangeRequest { range_end, ..client::Op::delete(key) }).await?;
     ensure!(
         deleted.deleted > 0,
         "the keys were already deleted: start the lesson again, and let it delete them"

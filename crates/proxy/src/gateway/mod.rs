@@ -64,7 +64,7 @@ impl Gateway {
             let _ = stream.set_nodelay(true);
             // Enable TCP keepalive on both connections. If the client or the endpoint disappears without closing its
             // connection, the gateway then notices and closes the other connection too.
-            client::detect_death(stream);
+            client::internal::detect_death(stream);
         }
         // Ignore errors: the client and the endpoint handle a broken connection themselves.
         let _ =

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use api::grpc::{CallContext, Code, Status};
 use bytes::Bytes;
-use client::Namespace;
 use client::concurrency::Session;
+use client::internal::Namespace;
 use client::{Client, Error};
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
@@ -154,7 +154,7 @@ async fn observe_once(
     prefix: &str,
     proxies: &Proxies,
 ) -> Result<(), Error> {
-    let (mut key, mut range_end) = client::with_prefix(format!("{prefix}/"));
+    let (mut key, mut range_end) = client::internal::with_prefix(format!("{prefix}/"));
     namespace.add_prefix(&mut key, &mut range_end);
     let range = pb::RangeRequest {
         key: key.clone(),
@@ -170,7 +170,7 @@ async fn observe_once(
         client.watch(pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() });
     while let Some(answer) = watch.next().await {
         let response = answer?;
-        if let Some(error) = client::cancel_error(&response) {
+        if let Some(error) = client::internal::cancel_error(&response) {
             return Err(error);
         }
         let mut proxies = proxies.lock();

@@ -19,7 +19,8 @@ use std::time::Duration;
 use api::grpc::{HttpBody, Peer};
 use api::http::{PLAIN_TEXT, error, typed};
 use bytes::Bytes;
-use client::{Address, Client, Encryption, Endpoint};
+use client::Client;
+use client::internal::{Address, Encryption, Endpoint};
 use http::header::{ALLOW, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use proto::etcdserverpb as pb;
@@ -121,7 +122,7 @@ async fn get<S>(stream: S, authority: &str) -> io::Result<Bytes>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let response = client::http1::get(stream, authority, "/metrics", MAX_METRICS_BYTES).await;
+    let response = client::internal::http1::get(stream, authority, "/metrics", MAX_METRICS_BYTES).await;
     response.map(Response::into_body).map_err(io::Error::other)
 }
 

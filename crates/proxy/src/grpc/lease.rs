@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::grpc::{CallContext, Reply, Requests, Responses, Status};
-use client::{Client, Streaming};
+use client::Client;
+use client::internal::Streaming;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use parking_lot::Mutex;

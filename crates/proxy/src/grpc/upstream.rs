@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use api::grpc::{CallContext, Code, Status};
 use bytes::Bytes;
-use client::Namespace;
+use client::internal::Namespace;
 use client::{Client, Rpc};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;

@@ -39,7 +39,7 @@ async fn a_namespace_confines_borrowed_keys_transactions_watches_and_locks() -> 
         .when(guard.fence())
         .when(Condition::value(&key, CompareResult::Equal, &key))
         .and_then(Op::get_with("", GetOptions::new().with_range_end(&key)))
-        .and_then(Txn::new().and_then(retcd::client::put("nested", "")));
+        .and_then(Txn::new().and_then(retcd::client::Op::put("nested", "")));
     let response = client.kv().txn(txn).await?.responses.remove(0).response;
     assert!(matches!(response, Some(OpResponse::ResponseRange(range)) if range.kvs[0].key == guard.key()));
 

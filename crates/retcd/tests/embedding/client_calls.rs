@@ -15,7 +15,7 @@ async fn get_options_select_and_order_keys() -> Result<()> {
     let client = cluster.client().await?;
     // These writes have the revisions 2 to 6.
     for key in ["a", "ab", "b", "c", "a"] {
-        client.put(key, "value").await?;
+        client.kv().put(key, "value").await?;
     }
 
     let all = || GetOptions::new().with_prefix();
@@ -32,11 +32,11 @@ async fn get_options_select_and_order_keys() -> Result<()> {
         ("", all().with_min_create_revision(3).with_max_create_revision(4), "ab b"),
         ("", all().with_count_only(), ""),
     ] {
-        let response = client.get_with(key, options.clone()).await?;
+        let response = client.kv().get_with(key, options.clone()).await?;
         let keys: Vec<_> = response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key)).collect();
         assert_eq!(keys.join(" "), expected, "{options:?}");
     }
-    assert_eq!(client.get_with("a", all().with_keys_only()).await?.kvs[0].value, "");
+    assert_eq!(client.kv().get_with("a", all().with_keys_only()).await?.kvs[0].value, "");
     Ok(())
 }
 
@@ -46,13 +46,13 @@ async fn put_and_delete_options_keep_and_return_earlier_state() -> Result<()> {
     let client = cluster.client().await?;
     let lease = client.grant(600).await?.id;
 
-    client.put("key", "first").await?;
-    client.put_with("key", "", PutOptions::new().with_ignore_value().with_lease(lease)).await?;
+    client.kv().put("key", "first").await?;
+    client.kv().put_with("key", "", PutOptions::new().with_ignore_value().with_lease(lease)).await?;
     let replaced =
-        client.put_with("key", "second", PutOptions::new().with_ignore_lease().with_prev_key()).await?;
+        client.kv().put_with("key", "second", PutOptions::new().with_ignore_lease().with_prev_key()).await?;
     assert_eq!(replaced.prev_kv.unwrap().value, "first");
 
-    let deleted = client.delete_with("k", DeleteOptions::new().with_prefix().with_prev_key()).await?;
+    let deleted = client.kv().delete_with("k", DeleteOptions::new().with_prefix().with_prev_key()).await?;
     assert_eq!(deleted.prev_kvs[0].value, "second");
     assert_eq!(deleted.prev_kvs[0].lease, lease);
     Ok(())
@@ -63,15 +63,15 @@ async fn a_watch_stream_delivers_events_and_reports_a_compaction_as_an_error() -
     let cluster = TestCluster::start(1).await?;
     let client = cluster.client().await?;
     let options = WatchOptions::new().with_prefix().with_prev_key().with_filters([FilterType::Noput]);
-    let mut deletions = client.watch_stream("k", options).await?;
+    let mut deletions = client.kv().watch("k", options).await?;
 
-    client.put("key", "value").await?;
-    client.delete("key").await?;
+    client.kv().put("key", "value").await?;
+    client.kv().delete("key").await?;
     let response = deletions.next().await.unwrap()?;
     assert_eq!(response.events[0].prev_kv.as_ref().unwrap().value, "value");
 
     client.compact(3).await?;
-    let late = client.watch_stream("key", WatchOptions::new().with_start_revision(2)).await?;
+    let late = client.kv().watch("key", WatchOptions::new().with_start_revision(2)).await?;
     assert_eq!(late.collect::<Vec<_>>().await, [Err(WatchError::Compacted { revision: 3 })]);
     Ok(())
 }
@@ -101,13 +101,13 @@ async fn users_and_roles_control_access() -> Result<()> {
     assert_eq!(root.role_get("reader").await?.perm, [permission.clone().into()]);
 
     let app = log_in(&cluster, "app", "new").await?;
-    assert_eq!(app.get("/app/key").await?.count, 0);
-    assert!(app.put("/app/key", "").await.unwrap_err().is_server("permission denied"));
-    let refused = app.watch_stream("/other", WatchOptions::new()).await;
+    assert_eq!(app.kv().get("/app/key").await?.count, 0);
+    assert!(app.kv().put("/app/key", "").await.unwrap_err().is_server("permission denied"));
+    let refused = app.kv().watch("/other", WatchOptions::new()).await;
     assert!(matches!(refused, Err(WatchError::Canceled { reason }) if reason.contains("permission denied")));
 
     root.role_revoke_permission("reader", permission).await?;
-    assert!(app.get("/app/key").await.unwrap_err().is_server("permission denied"));
+    assert!(app.kv().get("/app/key").await.unwrap_err().is_server("permission denied"));
     root.user_revoke_role("app", "reader").await?;
     assert!(root.user_get("app").await?.roles.is_empty());
 
@@ -157,7 +157,7 @@ async fn leadership_is_transferred() -> Result<()> {
 async fn a_watch_that_requires_a_leader_fails_without_a_quorum() -> Result<()> {
     let cluster = TestCluster::start(2).await?;
     let client = cluster.members()[0].client().await?;
-    let mut watch = client.watch_stream("key", WatchOptions::new().with_require_leader()).await?;
+    let mut watch = client.kv().watch("key", WatchOptions::new().with_require_leader()).await?;
 
     cluster.members()[1].stop().await;
     assert_eq!(watch.message().await.unwrap_err().to_string(), "etcdserver: no leader");

@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::task::Poll;
 
 use anyhow::Result;
-use retcd::client::concurrency::{Election, LockGuard, Mutex, Session};
+use retcd::client::concurrency::{LockGuard, Session};
+use retcd::client::internal::{Election, Mutex};
 use retcd::client::{Error, GetOptions, Op, Txn};
 use retcd::{Client, TestCluster};
 

@@ -68,8 +68,8 @@ async fn list_and_watch_reports_what_a_compaction_has_hidden() -> Result<()> {
 async fn an_unusual_watch_does_not_disturb_the_others() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let client = Client::connect(Options { max_receive_bytes: 1_000, ..cluster.client_options() }).await?;
-    let mut large = client.watch_stream("large", WatchOptions::new()).await?;
-    let mut small = client.watch_stream("small", WatchOptions::new()).await?;
+    let mut large = client.kv().watch("large", WatchOptions::new()).await?;
+    let mut small = client.kv().watch("small", WatchOptions::new()).await?;
     let mut with_id = client.watch(WatchCreateRequest {
         key: "small".into(),
         watch_id: 1,
@@ -78,7 +78,7 @@ async fn an_unusual_watch_does_not_disturb_the_others() -> Result<()> {
     });
 
     client.kv().put("large", [0; 2_000]).await?;
-    let long_key = client.watch_stream(vec![1; 3 << 20], WatchOptions::new()).await;
+    let long_key = client.kv().watch(vec![1; 3 << 20], WatchOptions::new()).await;
     for error in [large.message().await.unwrap_err(), long_key.unwrap_err()] {
         assert!(matches!(error, WatchError::Call(error) if error.kind() == ErrorKind::TooLarge));
     }

@@ -16,7 +16,7 @@ async fn a_member_that_is_dropped_in_async_code_keeps_its_data() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let member = single_member(directory.path()).start().await?;
     let client = member.client().await?;
-    client.put("key", "value").await?;
+    client.kv().put("key", "value").await?;
     let database = File::open(member.config().backend_path())?;
     assert!(database.try_lock().is_err());
 
@@ -25,14 +25,14 @@ async fn a_member_that_is_dropped_in_async_code_keeps_its_data() -> Result<()> {
     drop(database);
 
     let member = single_member(directory.path()).start().await?;
-    assert_eq!(member.client().await?.get("key").await?.kvs[0].value, "value");
+    assert_eq!(member.client().await?.kv().get("key").await?.kvs[0].value, "value");
     Ok(())
 }
 
 #[tokio::test]
 async fn a_start_without_a_quorum_can_be_cancelled_and_repeated() -> Result<()> {
     let mut cluster = TestCluster::start(2).await?;
-    cluster.client().await?.put("key", "value").await?;
+    cluster.client().await?.kv().put("key", "value").await?;
     for member in cluster.members() {
         assert_eq!(member.stop().await, StopReason::Requested);
         assert!(!member.is_leader().await);
@@ -42,7 +42,7 @@ async fn a_start_without_a_quorum_can_be_cancelled_and_repeated() -> Result<()> 
     assert!(tokio::time::timeout(Duration::from_secs(1), alone.start()).await.is_err());
 
     cluster.restart_stopped().await?;
-    assert_eq!(cluster.client().await?.get("key").await?.count, 1);
+    assert_eq!(cluster.client().await?.kv().get("key").await?.count, 1);
     Ok(())
 }
 
@@ -112,7 +112,7 @@ async fn a_damaged_member_stops_and_is_repaired_by_the_next_start() -> Result<()
     // A short value would be stored in the root page, which every commit needs. The member would then fail instead.
     const VALUE: &[u8] = &[b'a'; 2000];
     let mut cluster = TestCluster::start_with(1, |_, member| member.flag("scrub-interval", "1s")).await?;
-    cluster.client().await?.put("key", VALUE).await?;
+    cluster.client().await?.kv().put("key", VALUE).await?;
     // Stopping commits the value to the database file.
     cluster.members()[0].stop().await;
     cluster.restart_stopped().await?;
@@ -127,6 +127,6 @@ async fn a_damaged_member_stops_and_is_repaired_by_the_next_start() -> Result<()
     assert_eq!(cluster.members()[0].stopped().await, StopReason::RepairPrepared);
 
     cluster.restart_stopped().await?;
-    assert_eq!(cluster.client().await?.get("key").await?.kvs[0].value, VALUE);
+    assert_eq!(cluster.client().await?.kv().get("key").await?.kvs[0].value, VALUE);
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::{Address, Encryption, Endpoint};
+use client::internal::{Address, Encryption, Endpoint};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
@@ -119,9 +119,9 @@ async fn check_health(endpoint: Endpoint, connector: Option<&tls::Connector>) ->
 
     let response = if endpoint.encryption == Encryption::Always {
         let stream = connector?.connect(socket, &endpoint.server_name).await.ok()?;
-        client::http1::get(stream, &endpoint.authority, "/health", MAX_HEALTH_BYTES).await
+        client::internal::http1::get(stream, &endpoint.authority, "/health", MAX_HEALTH_BYTES).await
     } else {
-        client::http1::get(socket, &endpoint.authority, "/health", MAX_HEALTH_BYTES).await
+        client::internal::http1::get(socket, &endpoint.authority, "/health", MAX_HEALTH_BYTES).await
     };
     let report: serde_json::Value = serde_json::from_slice(response.ok()?.body()).ok()?;
     Some(report["health"] == "true")

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use backup::store::{Missing, Store};
 use backup::{Catalog, Target};
 use client::proto::retcdpb::{BackupMarkRequest, BackupStatusRequest};
-use client::{Client, Options, put};
+use client::{Client, Op, Options};
 use env::real::RealDisk;
 use gotext::GoDuration;
 use mvcc::RangeQuery;
@@ -61,7 +61,7 @@ fn each_revision_of_a_member_comes_back() {
         runtime.block_on(async {
             let client = connect(&member).await;
             for number in 0..3 {
-                client.call(put("key", format!("{round}.{number}"))).await.unwrap();
+                client.call(Op::put("key", format!("{round}.{number}"))).await.unwrap();
             }
             // Once this call returns, the member has determined its position in the archive.
             let name = format!("round-{round}");

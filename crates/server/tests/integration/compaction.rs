@@ -48,7 +48,7 @@ fn a_compaction_inside_a_received_snapshot_counts_as_finished() {
     runtime.block_on(async {
         let client = connect(&first).await;
         for _ in 0..10 {
-            client.put("key", "value").await.unwrap();
+            client.kv().put("key", "value").await.unwrap();
         }
         client.call(compaction()).await.unwrap();
         let addition = MemberAddRequest { peer_ur_ls: vec![peer_url(dir.path(), "b")], is_learner: false };

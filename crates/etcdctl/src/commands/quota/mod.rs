@@ -153,7 +153,7 @@ pub async fn delete(session: &mut Session) -> Result<(), Failure> {
     let prefix = session.invocation.args[0].clone();
     let (settings, client) = session.open().await?;
     let format = format(&settings)?;
-    let deleted = settings.limited(&client).delete(rule_key(&prefix)).await?.deleted;
+    let deleted = settings.limited(&client).kv().delete(rule_key(&prefix)).await?.deleted;
     if deleted == 0 {
         let text =
             format!("there is no rule for {}: `etcdctl quota list` shows the exact prefixes", quote(&prefix));
@@ -218,7 +218,7 @@ fn format(settings: &Settings) -> Result<Format, Failure> {
 }
 
 fn all_rules() -> pb::RangeRequest {
-    pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::get(RULE_PREFIX) }
+    pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::Op::get(RULE_PREFIX) }
 }
 
 async fn warn_of_likely_mistakes(settings: &Settings, client: &Client, rule: &Rule) {
@@ -236,7 +236,7 @@ async fn warn_of_likely_mistakes(settings: &Settings, client: &Client, rule: &Ru
             "the prefix is empty, so this rule limits all keys. To undo that, run `etcdctl quota delete ''`"
                 .to_owned(),
         );
-    } else if settings.limited(client).get(marker).await.is_ok_and(|found| found.count > 0) {
+    } else if settings.limited(client).kv().get(marker).await.is_ok_and(|found| found.count > 0) {
         warn("this rule limits a whole Kubernetes cluster, including its pods and leases. Limit one resource instead".to_owned());
     }
 }
@@ -245,7 +245,7 @@ async fn warn_of_likely_mistakes(settings: &Settings, client: &Client, rule: &Ru
 async fn refuse_excess(settings: &Settings, client: &Client, rule: &Rule) -> Result<(), Failure> {
     let client = settings.limited(client);
     let count = client.call(pb::RangeRequest { count_only: true, ..all_rules() }).await?.count;
-    if count >= MAX_RULES as i64 && client.get(rule.key()).await?.kvs.is_empty() {
+    if count >= MAX_RULES as i64 && client.kv().get(rule.key()).await?.kvs.is_empty() {
         let text = format!(
             "there are {count} rules, and members read at most {MAX_RULES}: delete a rule first, or cover many prefixes with --each-child"
         );
@@ -261,14 +261,14 @@ async fn store(
     rule: &Rule,
     waits: bool,
 ) -> Result<Option<KeyValue>, Failure> {
-    let request = pb::PutRequest { prev_kv: true, ..client::put(rule.key(), rule.value()) };
+    let request = pb::PutRequest { prev_kv: true, ..client::Op::put(rule.key(), rule.value()) };
     let client = settings.limited(client);
     match client.call(request.clone()).await {
         Err(error) if is_no_space(&error) => {}
         answer => return Ok(answer?.prev_kv),
     }
     // The write that raises the alarm can be applied although it gets this error.
-    let stored = client.get(rule.key()).await?.kvs;
+    let stored = client.kv().get(rule.key()).await?.kvs;
     if stored.first().is_some_and(|kv| kv.value == request.value && kv.lease == 0) {
         warn("the NOSPACE alarm is active. A rule frees no space: run `etcdctl doctor`".to_owned());
         return Ok(None);

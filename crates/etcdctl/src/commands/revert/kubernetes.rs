@@ -112,7 +112,7 @@ pub async fn check_namespaces(
 
     let restored = BTreeSet::from_iter(plan.changes.iter().flat_map(|change| &change.then).map(|kv| &kv.key));
     for key in namespaces {
-        let current = client.call(client::get(key.clone())).await?.kvs.pop();
+        let current = client.call(client::Op::get(&key)).await?.kvs.pop();
         let is_restored = restored.contains(&key);
         let problem = match (&current, before.get(&key)) {
             (None, _) if is_restored => continue,

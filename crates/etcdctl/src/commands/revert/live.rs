@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use client::internal::with_prefix;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::request_op::Request as Op;
 use client::proto::etcdserverpb::response_op::Response;
 use client::proto::mvccpb::KeyValue;
-use client::{Client, Code, Txn, with_prefix};
+use client::{Client, Code, Txn};
 use history::{Keys, Scope, Selector};
 use kubeobject::Location;
 
@@ -51,10 +52,12 @@ pub async fn get_at(
 ) -> Result<Vec<Option<KeyValue>>, client::Error> {
     let mut found = Vec::new();
     for batch in wanted.chunks(TXN_KEYS) {
-        let reads =
-            batch.iter().cloned().map(|(key, revision)| pb::RangeRequest { revision, ..client::get(key) });
+        let reads = batch
+            .iter()
+            .cloned()
+            .map(|(key, revision)| pb::RangeRequest { revision, ..client::Op::get(key) });
         let answer =
-            client.txn(reads.fold(Txn::new(), |txn, read| txn.and_then(Op::RequestRange(read)))).await?;
+            client.kv().txn(reads.fold(Txn::new(), |txn, read| txn.and_then(Op::RequestRange(read)))).await?;
         found.extend(answer.responses.into_iter().map(|op| match op.response {
             Some(Response::ResponseRange(mut range)) => range.kvs.pop(),
             _ => None,
@@ -114,7 +117,7 @@ fn folders(key: &Bytes) -> impl Iterator<Item = Bytes> {
 
 async fn learn_above(client: &Client, scope: &mut Scope, key: &Bytes) -> Result<(), client::Error> {
     for folder in folders(key).take(MAX_ROOT_DEPTH) {
-        let request = client::get([&folder[..], b"namespaces/kube-system"].concat());
+        let request = client::Op::get([&folder[..], b"namespaces/kube-system"].concat());
         for kv in unless_denied(client.call(request).await)?.kvs {
             scope.roots.learn(&kv.key, &kv.value);
         }
@@ -210,7 +213,7 @@ impl Reader<'_> {
             range_end: end.clone(),
             revision: self.revision,
             limit: limit as i64,
-            ..client::get(start)
+            ..client::Op::get(start)
         };
         let page = self.client.call(request).await?;
         if self.revision == 0 {

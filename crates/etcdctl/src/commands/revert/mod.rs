@@ -19,8 +19,8 @@ pub mod undo;
 mod write;
 
 use cli::{FlagSpec, Flags, Kind};
+use client::internal::with_prefix;
 use client::proto::retcdpb::BackupReadRequest;
-use client::with_prefix;
 use gotext::json_writer::Object;
 use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;

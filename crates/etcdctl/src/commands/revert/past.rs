@@ -4,9 +4,10 @@
 //! If the revision has been compacted, the keys come from the archive. etcdctl replays it locally. It asks a
 //! member to do so only if it has no scratch directory, or the member cannot send objects.
 
+use client::Client;
+use client::internal::Streaming;
 use client::proto::retcdpb::backup_read_request::Reply;
 use client::proto::retcdpb::{BackupReadRequest, BackupReadResponse, BackupStatusRequest};
-use client::{Client, Streaming};
 use history::{Keys, Scope, Selection};
 
 use super::live;

@@ -8,8 +8,8 @@ use cli::Flags;
 use cli::terminal::is_yes;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
-use client::proto::etcdserverpb::request_op::Request as Op;
-use client::{Client, Compare, Txn, delete, put};
+use client::proto::etcdserverpb::request_op::Request;
+use client::{Client, Condition, Op, Txn};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use history::{Revisions, escaped};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -76,7 +76,7 @@ impl Written {
         for concurrent in plan.schedule.stages.iter().flat_map(|stage| stage.chunks(MAX_CONCURRENT_TXNS)) {
             let mut answers = FuturesUnordered::from_iter(concurrent.iter().map(|txn| async move {
                 let changes = &plan.changes[txn.changes.clone()];
-                (txn, changes, settings.limited(client).txn(transaction(plan, changes)).await)
+                (txn, changes, settings.limited(client).kv().txn(transaction(plan, changes)).await)
             }));
 
             // After a failure, the other answers are still counted.
@@ -146,13 +146,13 @@ fn transaction(plan: &Plan, changes: &[Change]) -> Txn {
     let mut txn = Txn::new();
     for Change { key, then, mod_revision, .. } in changes {
         if !plan.is_unguarded {
-            txn = txn.when(Compare::mod_revision(key.clone(), CompareResult::Equal, *mod_revision));
+            txn = txn.when(Condition::mod_revision(key, CompareResult::Equal, *mod_revision));
         }
         txn = txn.and_then(match then {
             Some(then) => {
-                Op::RequestPut(pb::PutRequest { lease: then.lease, ..put(key.clone(), then.value.clone()) })
+                Request::RequestPut(pb::PutRequest { lease: then.lease, ..Op::put(key, &then.value) })
             }
-            None => Op::RequestDeleteRange(delete(key.clone())),
+            None => Request::RequestDeleteRange(Op::delete(key)),
         });
     }
     txn

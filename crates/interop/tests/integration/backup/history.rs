@@ -8,7 +8,7 @@ use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request as Op;
 use client::proto::mvccpb::{Event, KeyValue};
-use client::{Client, Compare, Txn};
+use client::{Client, Condition, Txn};
 use interop::member::Member;
 use interop::programs::{root, subject_as};
 use serde_json::{Value, json};
@@ -40,8 +40,8 @@ async fn random_events(client: Client, mut seed: u64) -> anyhow::Result<Vec<Even
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (seed >> 33) % limit
     };
-    let (key, range_end) = client::with_prefix("k/");
-    let mut seen = client.call(client::get("k/")).await?.header.unwrap_or_default().revision;
+    let (key, range_end) = client::internal::with_prefix("k/");
+    let mut seen = client.call(client::Op::get("k/")).await?.header.unwrap_or_default().revision;
     let mut watch = client.watch(pb::WatchCreateRequest {
         key,
         range_end,
@@ -57,15 +57,15 @@ async fn random_events(client: Client, mut seed: u64) -> anyhow::Result<Vec<Even
             let key = format!("k/{}", below(30));
             let put = Op::RequestPut(pb::PutRequest {
                 lease: lease * below(2) as i64,
-                ..client::put(key.clone(), below(99).to_string())
+                ..client::Op::put(&key, below(99).to_string())
             });
             let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
                 range_end: format!("{key}~").into(),
-                ..client::delete(key)
+                ..client::Op::delete(key)
             });
-            let is_absent = Compare::mod_revision(format!("k/{}", below(30)), CompareResult::Equal, 0);
+            let is_absent = Condition::mod_revision(format!("k/{}", below(30)), CompareResult::Equal, 0);
             let nested = Txn::new().when(is_absent).and_then(put).or_else(delete);
-            client.txn(Txn::new().and_then(Op::RequestTxn(nested.build()))).await?;
+            client.kv().txn(Txn::new().and_then(Op::RequestTxn(nested.build()))).await?;
         }
 
         let revision =

@@ -75,7 +75,7 @@ fn deleted_keys_return_after_a_compaction() -> anyhow::Result<()> {
     place.expect(0, &format!("restore --to-revision=3 --kubernetes --snapshot-file={file}"))?;
     restore_upstream(&mut member, &file)?;
     assert_eq!(
-        with_client(&member, async |client| Ok(client.call(client::get("a/2")).await?.kvs))?,
+        with_client(&member, async |client| Ok(client.call(client::Op::get("a/2")).await?.kvs))?,
         good.kvs[1..]
     );
     assert_has(&expect(&member, 0, "get a/1 -w=json")?, "\"revision\":1000008");

@@ -25,7 +25,7 @@ fn unarchived_entries_outlast_max_wals() -> anyhow::Result<()> {
     during_outage(&place, || {
         with_client(&member, async |client| {
             for _ in 0..85 {
-                client.put("large", vec![b'x'; 1_000_000]).await?;
+                client.kv().put("large", vec![b'x'; 1_000_000]).await?;
             }
             Ok(())
         })?;

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use client::concurrency::{Election, LockGuard, Session};
+use client::concurrency::{LockGuard, Session};
+use client::internal::Election;
 use client::{Client, Error, ErrorKind, KeyValue, Op, Txn, WatchOptions};
 use env::{Random as _, SeededRandom};
 use tokio::task::JoinSet;

@@ -7,7 +7,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
-use client::{Client, Options, Txn, Watcher};
+use client::internal::Watcher;
+use client::{Client, Options, Txn};
 use futures_util::future::try_join_all;
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::Ctl;
@@ -62,8 +63,9 @@ async fn connect(member: &Member) -> anyhow::Result<Client> {
 /// Writes `count` keys with values of `bytes` bytes, a hundred per transaction.
 async fn fill(client: &Client, prefix: &str, count: usize, bytes: usize) -> anyhow::Result<()> {
     for first in (0..count).step_by(100) {
-        let put = |number| Request::RequestPut(client::put(format!("{prefix}{number}"), vec![b'v'; bytes]));
-        client.txn((first..first + 100).map(put).fold(Txn::new(), Txn::and_then)).await?;
+        let put =
+            |number| Request::RequestPut(client::Op::put(format!("{prefix}{number}"), vec![b'v'; bytes]));
+        client.kv().txn((first..first + 100).map(put).fold(Txn::new(), Txn::and_then)).await?;
     }
     Ok(())
 }
@@ -87,7 +89,7 @@ async fn first_row_becomes(
     });
     while !asking.is_finished() {
         round().await?;
-        try_join_all((0..10).map(|_| client.get("/registry/leases/kube-system/scheduler"))).await?;
+        try_join_all((0..10).map(|_| client.kv().get("/registry/leases/kube-system/scheduler"))).await?;
         // Limit the rate, so that the test leaves CPU time to others.
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
@@ -103,7 +105,7 @@ fn many_small_puts_are_first() -> anyhow::Result<()> {
         let mut numbers = 0..;
         let key = |number: u32| format!("/registry/example.com/reports/ns-{number}/report");
         first_row_becomes(&member, "/registry/example.com/reports/", "writes_per_second", async || {
-            try_join_all(numbers.by_ref().take(200).map(|number| client.put(key(number), "v"))).await?;
+            try_join_all(numbers.by_ref().take(200).map(|number| client.kv().put(key(number), "v"))).await?;
             Ok(())
         })
         .await
@@ -116,7 +118,7 @@ fn few_large_puts_are_first() -> anyhow::Result<()> {
     block_on(async {
         let client = connect(&member).await?;
         first_row_becomes(&member, "/registry/configmaps/", "bytes_in_per_second", async || {
-            Ok(client.put("/registry/configmaps/dev/large", vec![b'v'; 500_000]).await.map(drop)?)
+            Ok(client.kv().put("/registry/configmaps/dev/large", vec![b'v'; 500_000]).await.map(drop)?)
         })
         .await
     })
@@ -128,7 +130,7 @@ fn large_lists_are_first() -> anyhow::Result<()> {
     block_on(async {
         let client = connect(&member).await?;
         fill(&client, "/registry/pods/dev/", 2_000, 100).await?;
-        let (key, range_end) = client::with_prefix("/registry/pods/");
+        let (key, range_end) = client::internal::with_prefix("/registry/pods/");
         let list = pb::RangeRequest { key, range_end, ..Default::default() };
         first_row_becomes(&member, "/registry/pods/", "bytes_out_per_second", async || {
             Ok(client.call(list.clone()).await.map(drop)?)
@@ -142,7 +144,7 @@ fn watch_fan_out_is_first() -> anyhow::Result<()> {
     let member = Member::start(&subject(), &[])?;
     block_on(async {
         let client = connect(&member).await?;
-        let (key, range_end) = client::with_prefix("/config/");
+        let (key, range_end) = client::internal::with_prefix("/config/");
         let request = pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
         let watcher: Watcher = client.watcher(false);
         let mut watches: Vec<_> = (0..200).map(|_| watcher.watch(request.clone())).collect();
@@ -150,8 +152,8 @@ fn watch_fan_out_is_first() -> anyhow::Result<()> {
         first_row_becomes(&member, "/config/", "events_per_second", async || {
             changes += 1;
             match changes % 2 {
-                1 => drop(client.put("/config/flag", "on").await?),
-                _ => drop(client.call(client::delete("/config/flag")).await?),
+                1 => drop(client.kv().put("/config/flag", "on").await?),
+                _ => drop(client.call(client::Op::delete("/config/flag")).await?),
             }
             for watch in &mut watches {
                 while watch.next().await.context("the watch ended")??.events.is_empty() {}
@@ -187,11 +189,11 @@ fn every_request_and_every_key_is_counted() -> anyhow::Result<()> {
     block_on(async {
         let client = connect(&member).await?;
         fill(&client, "/app/a/x/", 300, 1_000).await?;
-        client.put("/app/a/x/0", vec![b'v'; 1_000]).await?;
-        let (key, range_end) = client::with_prefix("/app/a/x/");
+        client.kv().put("/app/a/x/0", vec![b'v'; 1_000]).await?;
+        let (key, range_end) = client::internal::with_prefix("/app/a/x/");
         client.call(pb::RangeRequest { key, range_end, limit: 200, ..Default::default() }).await?;
-        client.call(client::delete("/app/a/x/1")).await?;
-        client.put(odd, "").await?;
+        client.call(client::Op::delete("/app/a/x/1")).await?;
+        client.kv().put(odd, "").await?;
         anyhow::Ok(())
     })?;
     // The key is `/app/a/y/1`.
@@ -232,7 +234,7 @@ fn traffic_is_summed_and_members_that_cannot_report_are_named() -> anyhow::Resul
         let mut watches = Vec::new();
         for member in &cluster.members {
             let client = connect(member).await?;
-            client.put("/shared/key", "v").await?;
+            client.kv().put("/shared/key", "v").await?;
             let request =
                 pb::WatchCreateRequest { key: "/shared/key".into(), start_revision: 1, ..Default::default() };
             let mut watch = client.watch(request);
@@ -305,7 +307,7 @@ fn only_root_may_look_and_sees_the_users() -> anyhow::Result<()> {
 #[test]
 fn the_live_table_reacts_to_keys_and_restores_the_terminal() -> anyhow::Result<()> {
     let member = Member::start(&subject(), &[])?;
-    block_on(async { anyhow::Ok(connect(&member).await?.put("/live\x07/key", "v").await?) })?;
+    block_on(async { anyhow::Ok(connect(&member).await?.kv().put("/live\x07/key", "v").await?) })?;
     for ending in [Some("q"), Some("\x03"), None] {
         let mut terminal =
             File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?);

@@ -52,7 +52,7 @@ fn writes_move_once_and_watches_get_only_their_events() -> anyhow::Result<()> {
         }
 
         for _ in 0..WRITES {
-            client.with_timeout(Duration::from_secs(20)).put("key", "value").await?;
+            client.with_timeout(Duration::from_secs(20)).kv().put("key", "value").await?;
         }
         ensure!(client.kv().get("key").await?.kvs[0].version == WRITES);
         ensure!(cluster.members[leader].metric(REDIRECTED)? > 0.0);
@@ -146,7 +146,7 @@ fn ensure_no_redirection(member: &Member) -> anyhow::Result<()> {
         // A redirection would begin within four seconds, and refuse one of the later writes.
         let client = Client::connect(Options::new([member.client_url()])).await?;
         for _ in 0..6 {
-            ensure!(client.with_timeout(Duration::from_secs(1)).put("key", "value").await.is_err());
+            ensure!(client.with_timeout(Duration::from_secs(1)).kv().put("key", "value").await.is_err());
         }
         anyhow::Ok(())
     })?;

@@ -28,7 +28,7 @@ fn check_release(member: &Member) -> anyhow::Result<()> {
         };
         ensure!(is_open().await && is_open().await);
 
-        let refused: Result<pb::RangeResponse, _> = channel.call(&range, &client::get("key")).await;
+        let refused: Result<pb::RangeResponse, _> = channel.call(&range, &client::Op::get("key")).await;
         ensure!(refused.is_err_and(|status| status.message.contains("use another member")));
         Ok(tokio::time::timeout(WAIT_TIMEOUT, async { while is_open().await {} }).await?)
     })?;

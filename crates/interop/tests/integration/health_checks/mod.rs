@@ -49,7 +49,7 @@ fn put(member: &Member, key: &str, value: &[u8]) -> anyhow::Result<()> {
     interop::block_on(async {
         let client = client::Client::connect(client::Options::new([member.client_url()])).await?;
         // A write over a delayed link takes several seconds.
-        client.with_timeout(4 * REQUEST_TIMEOUT).put(key.to_owned(), value.to_vec()).await?;
+        client.with_timeout(4 * REQUEST_TIMEOUT).kv().put(key, value).await?;
         Ok(())
     })
 }

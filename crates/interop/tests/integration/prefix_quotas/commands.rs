@@ -143,7 +143,7 @@ fn no_rule_is_added_beyond_those_that_members_read() -> anyhow::Result<()> {
     let member = Member::start(&subject(), &["--max-txn-ops=2000"])?;
     let put = |number| {
         let rule = Rule { prefix: format!("/b/{number:04}/").into(), max_keys: Some(1), ..Rule::default() };
-        pb::RequestOp { request: Some(Request::RequestPut(client::put(rule.key(), rule.value()))) }
+        pb::RequestOp { request: Some(Request::RequestPut(client::Op::put(rule.key(), rule.value()))) }
     };
     let store = |numbers: std::ops::Range<usize>| {
         let request = pb::TxnRequest { success: numbers.map(put).collect(), ..Default::default() };

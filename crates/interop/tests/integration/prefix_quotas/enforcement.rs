@@ -32,7 +32,7 @@ fn list(member: &Member) -> anyhow::Result<QuotaListResponse> {
 }
 
 fn count(member: &Member, prefix: &'static str) -> anyhow::Result<u64> {
-    let (key, range_end) = client::with_prefix(prefix);
+    let (key, range_end) = client::internal::with_prefix(prefix);
     let request = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
     Ok(ask::<pb::RangeResponse>(member, "/etcdserverpb.KV/Range", &request)?.count.unsigned_abs())
 }
@@ -53,7 +53,7 @@ fn write_until_refused(members: &[Member], prefix: &str, writers: usize) -> anyh
         let created = join_all(writers.map(async |(writer, client)| {
             let mut created = 0;
             loop {
-                match client.put(format!("{prefix}{writer}-{created}"), "value").await {
+                match client.kv().put(format!("{prefix}{writer}-{created}"), "value").await {
                     Ok(_) => created += 1,
                     Err(error) if error.to_string().contains(REFUSAL) => {
                         ensure!(error.code() == Some(Code::ResourceExhausted), "{error:?}");
@@ -93,7 +93,7 @@ fn the_overshoot_stays_within_the_documented_bound() -> anyhow::Result<()> {
         let key = format!("/slot/{number}");
         write_key(&members[number % 3], key.clone(), "")?;
         let deleter = &members[(number + 2) % 3];
-        ask::<pb::DeleteRangeResponse>(deleter, "/etcdserverpb.KV/DeleteRange", &client::delete(key))?;
+        ask::<pb::DeleteRangeResponse>(deleter, "/etcdserverpb.KV/DeleteRange", &client::Op::delete(key))?;
     }
     Ok(())
 }

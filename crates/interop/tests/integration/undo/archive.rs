@@ -74,7 +74,7 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() -> anyhow::Result<(
     put("namespaces/shop", "first", false)?;
     with_client(&member, async |client| {
         for number in 0..100 {
-            client.put(format!("/registry/pods/shop/{number}"), object("pod", false)).await?;
+            client.kv().put(format!("/registry/pods/shop/{number}"), object("pod", false)).await?;
         }
         Ok(())
     })?;

@@ -59,7 +59,7 @@ impl Objects {
     pub fn delete(&self, keys: &[&str]) -> anyhow::Result<()> {
         with_client(&self.member, async |client| {
             for key in keys {
-                client.call(client::delete(format!("{}{key}", self.root))).await?;
+                client.call(client::Op::delete(format!("{}{key}", self.root))).await?;
             }
             Ok(())
         })

@@ -14,8 +14,8 @@ fn play(member: &Member, steps: &str) -> anyhow::Result<()> {
     with_client(member, async |client| {
         for step in steps.replace("pause", &["clock=1"; 150].join(" ")).split(' ') {
             match step.split_once('=') {
-                Some((key, value)) => _ = client.put(key.to_owned(), value.to_owned()).await?,
-                None => _ = client.call(client::delete(step[1..].to_owned())).await?,
+                Some((key, value)) => _ = client.kv().put(key, value).await?,
+                None => _ = client.call(client::Op::delete(&step[1..])).await?,
             }
         }
         Ok(())

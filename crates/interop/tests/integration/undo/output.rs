@@ -18,8 +18,8 @@ fn long_lists_are_counted_unless_all_keys_are_requested() -> anyhow::Result<()> 
     let (member, wal) = member_with_short_wal()?;
     with_client(&member, async |client| {
         for number in 0..60 {
-            client.put(format!("a/{number}"), "job").await?;
-            client.call(client::delete(format!("a/{number}"))).await?;
+            client.kv().put(format!("a/{number}"), "job").await?;
+            client.call(client::Op::delete(format!("a/{number}"))).await?;
         }
         Ok(())
     })?;
@@ -73,7 +73,7 @@ fn printed_commands_begin_as_the_tool_was_invoked() -> anyhow::Result<()> {
 #[test]
 fn a_step_that_never_awaits_is_interrupted_too() -> anyhow::Result<()> {
     let member = Member::start(&oracle(), &[])?;
-    with_client(&member, async |client| Ok(client.put("a/1", "line\n".repeat(200_000)).await?))?;
+    with_client(&member, async |client| Ok(client.kv().put("a/1", "line\n".repeat(200_000)).await?))?;
     run_all(&member, "del a/1")?;
     search(&member, 0, "history a/1")?;
 

@@ -199,7 +199,7 @@ pub(super) struct Claims {
 
 impl Claims {
     pub(super) fn new(prefix: &Bytes) -> Self {
-        let (key, range_end) = client::with_prefix(prefix.clone());
+        let (key, range_end) = client::internal::with_prefix(prefix.clone());
         Self {
             prefix: prefix.clone(),
             own: Span::new(&key, &range_end),

@@ -13,7 +13,7 @@ fn claims() -> (Claims, Instant) {
 }
 
 fn ask(claims: &mut Claims, key: &str, now: Instant) -> Read {
-    claims.read(&client::get(key.to_owned()), now)
+    claims.read(&client::Op::get(key), now)
 }
 
 fn ticket(claims: &mut Claims, key: &str, now: Instant) -> Ticket {
@@ -50,7 +50,7 @@ fn value(claims: &mut Claims, key: &str, now: Instant) -> Option<String> {
 }
 
 fn put(value: &str) -> (Request, Writes) {
-    let put = Request::RequestPut(client::put("k", value.to_owned()));
+    let put = Request::RequestPut(client::Op::put("k", value));
     let writes = Writes::of(&put);
     (put, writes)
 }

@@ -324,7 +324,7 @@ impl Leasing {
             let is_gone = answer.events.iter().any(|event| event.r#type() == EventType::Delete);
             // Stop waiting when the claim key is gone. Also stop if the watch was canceled, for example by a
             // compaction; the caller then checks the claim again.
-            if is_gone || client::cancel_error(&answer).is_some() {
+            if is_gone || client::internal::cancel_error(&answer).is_some() {
                 break;
             }
         }

@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use client::{Compare, Txn, delete, get, put};
+use client::{Condition, Op, Txn};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::compare::CompareResult;
 use proto::etcdserverpb::request_op::Request;
@@ -35,11 +35,11 @@ pub(super) fn lease_range(prefix: &Bytes, span: &Span) -> pb::RangeRequest {
         b"\0" => client::prefix_end(prefix),
         end => lease_key(prefix, end),
     };
-    pb::RangeRequest { range_end, ..get(lease_key(prefix, &span.key)) }
+    pb::RangeRequest { range_end, ..Op::get(lease_key(prefix, &span.key)) }
 }
 
 fn created_before(key: Bytes, revision: i64) -> pb::Compare {
-    Compare::create_revision(key, CompareResult::Less, revision)
+    Condition::create_revision(key, CompareResult::Less, revision)
 }
 
 /// Builds a transaction that reads a key, and also claims the key if it is unclaimed and has no lease. A key with a
@@ -47,21 +47,21 @@ fn created_before(key: Bytes, revision: i64) -> pb::Compare {
 pub(super) fn acquire(prefix: &Bytes, key: &Bytes, lease: i64) -> pb::TxnRequest {
     let claim = lease_key(prefix, key);
     Txn::new()
-        .when(Compare::create_revision(claim.clone(), CompareResult::Equal, 0))
-        .when(Compare::lease(key.clone(), CompareResult::Equal, 0))
-        .and_then(Request::RequestRange(get(key.clone())))
-        .and_then(Request::RequestPut(pb::PutRequest { lease, ..put(claim.clone(), Bytes::new()) }))
-        .or_else(Request::RequestRange(get(key.clone())))
-        .or_else(Request::RequestRange(get(claim)))
+        .when(Condition::create_revision(&claim, CompareResult::Equal, 0))
+        .when(Condition::lease(key, CompareResult::Equal, 0))
+        .and_then(Request::RequestRange(Op::get(key)))
+        .and_then(Request::RequestPut(pb::PutRequest { lease, ..Op::put(&claim, Bytes::new()) }))
+        .or_else(Request::RequestRange(Op::get(key)))
+        .or_else(Request::RequestRange(Op::get(claim)))
         .build()
 }
 
 /// Builds a transaction that asks a proxy to give up a key that it owns, by writing `REVOKE` to the claim key `key`. It
 /// does nothing unless the claim key still has the create revision `created`.
 pub(super) fn revoke(key: &Bytes, created: i64) -> pb::TxnRequest {
-    let ask = pb::PutRequest { ignore_lease: true, ..put(key.clone(), REVOKE) };
+    let ask = pb::PutRequest { ignore_lease: true, ..Op::put(key, REVOKE) };
     Txn::new()
-        .when(Compare::create_revision(key.clone(), CompareResult::Equal, created))
+        .when(Condition::create_revision(key, CompareResult::Equal, created))
         .and_then(Request::RequestPut(ask))
         .build()
 }
@@ -71,7 +71,7 @@ pub(super) fn revoke(key: &Bytes, created: i64) -> pb::TxnRequest {
 pub(super) fn rescind(key: Bytes, revision: i64) -> pb::TxnRequest {
     Txn::new()
         .when(created_before(key.clone(), revision))
-        .and_then(Request::RequestDeleteRange(delete(key)))
+        .and_then(Request::RequestDeleteRange(Op::delete(key)))
         .build()
 }
 
@@ -86,7 +86,7 @@ pub(super) fn guarded<'a>(
     let mut txn = Txn::new().and_then(operation);
     for (key, claim) in keys {
         let key = lease_key(prefix, key);
-        txn = txn.when(created_before(key.clone(), claim + 1)).or_else(Request::RequestRange(get(key)));
+        txn = txn.when(created_before(key.clone(), claim + 1)).or_else(Request::RequestRange(Op::get(key)));
     }
     for (span, newest) in ranges {
         let claims = lease_range(prefix, span);

@@ -105,7 +105,7 @@ impl Session<'_> {
         granted: &pb::LeaseGrantResponse,
         until: Instant,
     ) -> Result<Infallible, SessionEnd> {
-        let (mut key, mut range_end) = client::with_prefix(self.leasing.prefix.clone());
+        let (mut key, mut range_end) = client::internal::with_prefix(self.leasing.prefix.clone());
         self.leasing.upstream.namespace.add_prefix(&mut key, &mut range_end);
         let mut watch = self.client.watcher(false).watch_and_notify(pb::WatchCreateRequest {
             key,
@@ -117,7 +117,7 @@ impl Session<'_> {
             ..Default::default()
         });
         let created = watch.next().await.ok_or(SessionEnd::WatchEnded)??;
-        if let Some(error) = client::cancel_error(&created) {
+        if let Some(error) = client::internal::cancel_error(&created) {
             return Err(error.into());
         }
         while commands.try_recv().is_ok() {
@@ -134,7 +134,7 @@ impl Session<'_> {
                 reason = &mut renewing => return Err(reason),
                 answer = watch.next() => {
                     let mut answer = answer.ok_or(SessionEnd::WatchEnded)??;
-                    if let Some(error) = client::cancel_error(&answer) {
+                    if let Some(error) = client::internal::cancel_error(&answer) {
                         return Err(error.into());
                     }
                     self.leasing.upstream.namespace.strip_events(&mut answer.events);
@@ -221,7 +221,7 @@ impl Session<'_> {
 
     /// Checks that a client without an auth token can read the claim keys.
     async fn check_access(&self, client: &Client) -> Result<(), Error> {
-        let (key, range_end) = client::with_prefix(self.leasing.prefix.clone());
+        let (key, range_end) = client::internal::with_prefix(self.leasing.prefix.clone());
         let request = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
         self.leasing.upstream.range(client, request).await.map(drop)
     }

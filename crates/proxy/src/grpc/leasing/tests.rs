@@ -72,19 +72,19 @@ impl Cluster {
 
     /// Returns the claim keys stored in the cluster, without the prefix.
     async fn claims(&self) -> Vec<String> {
-        let (key, range_end) = client::with_prefix("l/");
+        let (key, range_end) = client::internal::with_prefix("l/");
         let range = pb::RangeRequest { key, range_end, ..Default::default() };
         let kvs = self.client.call(range).await.unwrap().kvs;
         kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key[2..]).into_owned()).collect()
     }
 
     async fn value(&self, key: &str) -> Option<String> {
-        value_of(self.client.get(key.to_owned()).await.unwrap())
+        value_of(self.client.kv().get(key.to_owned()).await.unwrap())
     }
 
     /// Writes directly to the cluster, bypassing the leasing protocol.
     async fn put(&self, key: &str, value: &str) -> i64 {
-        let answer = self.client.put(key.to_owned(), value.to_owned()).await.unwrap();
+        let answer = self.client.kv().put(key.to_owned(), value.to_owned()).await.unwrap();
         answer.header.unwrap().revision
     }
 }
@@ -94,11 +94,11 @@ fn value_of(answer: pb::RangeResponse) -> Option<String> {
 }
 
 fn get(key: &str) -> pb::RangeRequest {
-    client::get(key.to_owned())
+    client::Op::get(key)
 }
 
 fn prefix(text: &str) -> pb::DeleteRangeRequest {
-    let (key, range_end) = client::with_prefix(text.to_owned());
+    let (key, range_end) = client::internal::with_prefix(text.to_owned());
     pb::DeleteRangeRequest { key, range_end, ..Default::default() }
 }
 
@@ -120,7 +120,7 @@ impl Owner {
     }
 
     async fn put(&self, key: &str, value: &str) -> i64 {
-        self.put_with(client::put(key.to_owned(), value.to_owned())).await.header.unwrap().revision
+        self.put_with(client::Op::put(key, value)).await.header.unwrap().revision
     }
 
     async fn put_with(&self, put: pb::PutRequest) -> pb::PutResponse {
@@ -161,7 +161,7 @@ impl Drop for Owner {
 }
 
 fn put(key: &str, value: &str) -> Request {
-    Request::RequestPut(client::put(key.to_owned(), value.to_owned()))
+    Request::RequestPut(client::Op::put(key, value))
 }
 
 fn read(key: &str) -> Request {
@@ -179,7 +179,7 @@ async fn claimed_keys_are_read_from_memory() {
     assert_eq!(owner.value("k").await, None);
     // A put through the proxy is applied exactly once.
     let revision = owner.put("k", "2").await;
-    let there = cluster.client.get("k").await.unwrap();
+    let there = cluster.client.kv().get("k").await.unwrap();
     assert_eq!((there.kvs[0].mod_revision, there.kvs[0].version), (revision, 2));
     cluster.stop().await;
 }
@@ -190,7 +190,7 @@ async fn writes_of_the_owner_update_its_cache() {
     let owner = cluster.owner().await;
     let same = async |step: &str| {
         assert!(owner.is_cached("k"), "after {step}");
-        let (seen, there) = (owner.read(get("k")).await, cluster.client.get("k").await.unwrap());
+        let (seen, there) = (owner.read(get("k")).await, cluster.client.kv().get("k").await.unwrap());
         assert_eq!((seen.kvs, seen.count), (there.kvs, there.count), "after {step}");
         assert_eq!(seen.header, there.header, "after {step}");
     };
@@ -198,24 +198,24 @@ async fn writes_of_the_owner_update_its_cache() {
     same("the claim").await;
     owner.put("k", "1").await;
     same("a put").await;
-    let before = owner.put_with(pb::PutRequest { prev_kv: true, ..client::put("k", "2") }).await.prev_kv;
+    let before = owner.put_with(pb::PutRequest { prev_kv: true, ..client::Op::put("k", "2") }).await.prev_kv;
     assert_eq!(before.unwrap().value, "1");
     same("a second put").await;
-    owner.put_with(pb::PutRequest { ignore_value: true, ..client::put("k", "") }).await;
+    owner.put_with(pb::PutRequest { ignore_value: true, ..client::Op::put("k", "") }).await;
     same("a put without a value").await;
-    assert_eq!(owner.delete(client::delete("k")).await.deleted, 1);
+    assert_eq!(owner.delete(client::Op::delete("k")).await.deleted, 1);
     same("a deletion").await;
-    assert_eq!(owner.delete(client::delete("k")).await.deleted, 0);
+    assert_eq!(owner.delete(client::Op::delete("k")).await.deleted, 0);
     owner.txn(client::Txn::new().and_then(put("k", "3")).and_then(put("x", "1"))).await;
     same("a transaction").await;
     owner.txn(client::Txn::new().or_else(put("k", "4")).and_then(put("x", "2"))).await;
     same("a transaction whose executed branch does not write the key").await;
-    let inner = client::Txn::new().and_then(Request::RequestDeleteRange(client::delete("k"))).build();
+    let inner = client::Txn::new().and_then(Request::RequestDeleteRange(client::Op::delete("k"))).build();
     owner.txn(client::Txn::new().and_then(Request::RequestTxn(inner))).await;
     same("a nested transaction").await;
     // A key with a lease is not cached, because it could expire without the proxy noticing.
     let lease = cluster.client.grant(60).await.unwrap().id;
-    owner.put_with(pb::PutRequest { lease, ..client::put("k", "5") }).await;
+    owner.put_with(pb::PutRequest { lease, ..client::Op::put("k", "5") }).await;
     assert!(!owner.is_cached("k"));
     assert_eq!(owner.value("k").await, Some("5".into()));
     assert!(!owner.is_cached("k"));
@@ -238,7 +238,7 @@ async fn a_claim_is_released_when_another_proxy_writes() {
     other.put("a", "1").await;
     assert_eq!(one.value("a").await, Some("1".into()));
     assert!(!one.is_cached("a"), "the proxy should not claim the key again immediately");
-    other.delete(client::delete("b")).await;
+    other.delete(client::Op::delete("b")).await;
     assert_eq!(one.value("b").await, None);
     let answer = other.txn(client::Txn::new().and_then(put("c", "1")).and_then(put("d", "1"))).await;
     let revision = answer.header.unwrap().revision;
@@ -315,7 +315,7 @@ async fn range_deletions_are_visible_through_all_proxies() {
 
 #[tokio::test]
 async fn transactions_are_evaluated_as_the_cluster_does() {
-    use client::Compare as C;
+    use client::Condition as C;
     use proto::etcdserverpb::compare::CompareResult::{Equal, Greater, Less, NotEqual};
     let cluster = Cluster::start().await;
     let owner = cluster.owner().await;
@@ -410,7 +410,7 @@ async fn reads_are_linearizable_while_all_proxies_write() {
                 match value % 3 {
                     0 => drop(owner.put(&key, &value.to_string()).await),
                     1 => {
-                        let compare = client::Compare::create_revision(
+                        let compare = client::Condition::create_revision(
                             key.clone(),
                             proto::etcdserverpb::compare::CompareResult::Greater,
                             -1,
@@ -474,7 +474,7 @@ async fn reads_are_linearizable_while_all_proxies_write() {
     })
     .await;
     for number in 0..KEYS {
-        let kv = cluster.client.get(format!("k{number}")).await.unwrap().kvs.remove(0);
+        let kv = cluster.client.kv().get(format!("k{number}")).await.unwrap().kvs.remove(0);
         assert_eq!((&kv.value[..], kv.version), (WRITES.to_string().as_bytes(), 3));
     }
     cluster.stop().await;
@@ -525,7 +525,7 @@ async fn a_write_without_an_outcome_ends_the_claim() {
         })
         .await;
         {
-            let write = owner.leasing.put(&owner.client, client::put("k", value.clone()));
+            let write = owner.leasing.put(&owner.client, client::Op::put("k", value.clone()));
             tokio::pin!(write);
             // Send the write, and cancel it before the response arrives.
             let cancel_after = Duration::from_micros(50 * round);
@@ -591,7 +591,7 @@ async fn only_plain_reads_of_unleased_keys_claim() {
     let cluster = Cluster::start().await;
     let owner = cluster.owner_with("n/", Duration::from_secs(60)).await;
     let lease = cluster.client.grant(60).await.unwrap().id;
-    let leased = pb::PutRequest { lease, ..client::put("leased", "v") };
+    let leased = pb::PutRequest { lease, ..client::Op::put("leased", "v") };
     owner.put_with(leased).await;
     owner.put("plain", "v").await;
     for (request, claimed) in [
@@ -637,7 +637,7 @@ async fn enabling_authentication_ends_the_session() {
     assert!(refused.is_server("user name is empty"), "{refused}");
     let token = client.call(pb::AuthenticateRequest { name, password }).await.unwrap().token;
     let root = owner.client.with_token(&token);
-    let write = owner.leasing.put(&root, client::put("k", "2"));
+    let write = owner.leasing.put(&root, client::Op::put("k", "2"));
     timeout(TEST_TIMEOUT, write).await.expect("the old claim should not block the write").unwrap();
     let seen = owner.leasing.range(&root, false, get("k")).await.unwrap();
     assert_eq!(value_of(seen), Some("2".into()));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use client::Watcher;
+use client::internal::Watcher;
 use proto::etcdserverpb as pb;
 use tokio::sync::Mutex;
 

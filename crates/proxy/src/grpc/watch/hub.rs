@@ -10,8 +10,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use client::Namespace;
-use client::{Client, Watcher};
+use client::Client;
+use client::internal::{Namespace, Watcher};
 use proto::etcdserverpb as pb;
 use telemetry::log;
 use telemetry::metrics::Families;

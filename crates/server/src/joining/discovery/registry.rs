@@ -177,28 +177,28 @@ trait Registry {
 
 impl Registry for Client {
     async fn value(&self, key: &str, limit: Duration) -> Result<Option<Bytes>, client::Error> {
-        let found = self.with_timeout(limit).get(key.to_owned()).await?;
+        let found = self.with_timeout(limit).kv().get(key).await?;
         Ok(found.kvs.into_iter().next().map(|pair| pair.value))
     }
 
     async fn list(&self, prefix: &str, limit: Duration) -> Result<(Vec<KeyValue>, i64), client::Error> {
-        let (key, range_end) = client::with_prefix(prefix.to_owned());
+        let (key, range_end) = client::internal::with_prefix(prefix.to_owned());
         let request = pb::RangeRequest { key, range_end, ..Default::default() };
         let found = self.with_timeout(limit).call(request).await?;
         Ok((found.kvs, found.header.map_or(0, |header| header.revision)))
     }
 
     async fn write(&self, key: &str, value: &str, limit: Duration) -> Result<(), client::Error> {
-        self.with_timeout(limit).put(key.to_owned(), value.to_owned()).await.map(drop)
+        self.with_timeout(limit).kv().put(key, value).await.map(drop)
     }
 
     async fn follow(&self, prefix: &str, revision: i64, mut enough: impl FnMut(Vec<KeyValue>) -> bool) {
-        let (key, range_end) = client::with_prefix(prefix.to_owned());
+        let (key, range_end) = client::internal::with_prefix(prefix.to_owned());
         let request =
             pb::WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
         let mut watch = self.watch(request);
         while let Some(Ok(response)) = watch.next().await {
-            if client::cancel_error(&response).is_some()
+            if client::internal::cancel_error(&response).is_some()
                 || enough(response.events.into_iter().filter_map(|event| event.kv).collect())
             {
                 return;

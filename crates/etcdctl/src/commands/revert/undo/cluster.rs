@@ -46,14 +46,13 @@ impl Cluster {
     }
 
     pub async fn is_compacted(&self) -> Result<bool, Failure> {
-        let request =
-            pb::RangeRequest { count_only: true, revision: 1, ..client::get(self.readable.clone()) };
+        let request = pb::RangeRequest { count_only: true, revision: 1, ..client::Op::get(&self.readable) };
         Ok(live::unless_compacted(self.settings.limited(&self.client).call(request).await)?.is_none())
     }
 
     /// Makes a linearizable read, after which the member has applied every acknowledged write.
     pub async fn header_from(&self, client: &Client) -> Result<pb::ResponseHeader, Failure> {
-        let request = pb::RangeRequest { count_only: true, ..client::get(self.readable.clone()) };
+        let request = pb::RangeRequest { count_only: true, ..client::Op::get(&self.readable) };
         Ok(self.settings.limited(client).call(request).await?.header.unwrap_or_default())
     }
 

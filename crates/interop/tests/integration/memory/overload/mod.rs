@@ -112,7 +112,9 @@ impl Round<'_> {
 /// Makes a small write, a small read and a lease renewal.
 fn probe(member: &Member) -> anyhow::Result<()> {
     ask::<pb::PutResponse>(member, PUT, &heavy::put("small".to_owned(), 1000))?;
-    ensure!(ask::<pb::RangeResponse>(member, "/etcdserverpb.KV/Range", &client::get("small"))?.count == 1);
+    ensure!(
+        ask::<pb::RangeResponse>(member, "/etcdserverpb.KV/Range", &client::Op::get("small"))?.count == 1
+    );
 
     let renewal = pb::LeaseKeepAliveRequest { id: LEASE };
     ensure!(
