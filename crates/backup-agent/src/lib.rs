@@ -60,7 +60,7 @@ use std::time::Duration;
 
 use backup::age::{KeyError, Recipient};
 use backup::retention::{Policy, PolicyError};
-use backup::store::{Missing, OpenError, Store, check_url};
+use backup::store::{OpenError, Store, check_url};
 use backup::{Schedule, ScheduleError};
 
 pub use agent::{Agent, RunningAgent};
@@ -72,7 +72,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The backup settings, with an archive that is already open.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The archive to upload to.
     pub store: Store,
     /// The interval between two uploads of log entries.
@@ -81,27 +81,24 @@ pub struct Options {
     pub full_schedule: Schedule,
     /// The schedule of archive verification, or `None` to disable it.
     pub verify_schedule: Option<Schedule>,
-    /// The maximum size in bytes of the entries that are buffered in memory for upload.
-    pub spool_bytes: usize,
     /// The public keys to encrypt the archive to. If there are none, the archive is not encrypted.
     pub recipients: Vec<Recipient>,
     /// The retention policy.
     pub policy: Policy,
 }
 
-/// The parsed backup flags. Unlike [`Options`], they need no open archive: the agent reads the credentials and opens
+/// The parsed backup flags. Unlike `Options`, they need no open archive: the agent reads the credentials and opens
 /// the archive in the background.
 #[derive(Clone, Debug)]
 pub struct Settings {
     url: String,
-    /// The archive, if the caller has already opened it.
-    store: Option<Store>,
     interval: Duration,
     full_schedule: Schedule,
     verify_schedule: Option<Schedule>,
     /// Whether verification was requested although the archive is encrypted. A member has no private key, so it cannot
     /// verify such an archive.
     cannot_verify: bool,
+    /// The maximum size in bytes of the entries that are buffered in memory for upload.
     spool_bytes: usize,
     recipients: Vec<Recipient>,
     policy: Policy,
@@ -163,7 +160,6 @@ impl Settings {
 
         Ok(Some(Self {
             url: config.url.clone(),
-            store: None,
             cannot_verify,
             verify_schedule: if cannot_verify { None } else { verify_schedule },
             recipients,
@@ -177,8 +173,8 @@ impl Settings {
     }
 
     fn into_options(self, store: Store) -> Options {
-        let Self { interval, full_schedule, verify_schedule, spool_bytes, recipients, policy, .. } = self;
-        Options { store, interval, full_schedule, verify_schedule, spool_bytes, recipients, policy }
+        let Self { interval, full_schedule, verify_schedule, recipients, policy, .. } = self;
+        Options { store, interval, full_schedule, verify_schedule, recipients, policy }
     }
 }
 
@@ -198,39 +194,7 @@ fn parse_recipients(keys: &[String]) -> Result<Vec<Recipient>, SettingsError> {
     Ok(recipients)
 }
 
-impl From<Options> for Settings {
-    fn from(options: Options) -> Self {
-        let Options { store, interval, full_schedule, verify_schedule, spool_bytes, recipients, policy } =
-            options;
-        Self {
-            url: store.url().to_owned(),
-            store: Some(store),
-            interval,
-            full_schedule,
-            verify_schedule,
-            cannot_verify: false,
-            spool_bytes,
-            recipients,
-            policy,
-        }
-    }
-}
-
 impl Options {
-    /// Parses the flags and opens the archive with the credentials in the environment. Returns `None` if `--backup-url`
-    /// is not set. Unlike [`Settings::parse`], this can block.
-    ///
-    /// # Errors
-    /// Fails if a setting is invalid, the archive cannot be opened, or there are no credentials.
-    pub fn new(config: &config::Backup) -> Result<Option<Self>, SettingsError> {
-        let Some(settings) = Settings::parse(config)? else { return Ok(None) };
-        if settings.cannot_verify {
-            return Err(SettingsError::Unreadable);
-        }
-        let store = Store::open(&config.url, Missing::Made, &|name| std::env::var(name).ok())?;
-        Ok(Some(settings.into_options(store)))
-    }
-
     /// Returns whether the archive is a directory. Requests to a directory are free, but its mount can disappear at any
     /// time.
     fn is_directory(&self) -> bool {
@@ -249,7 +213,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let url = directory.path().display().to_string();
         let with = |encrypt_to| {
-            Options::new(&config::Backup { url: url.clone(), encrypt_to, ..config::Backup::default() })
+            Settings::parse(&config::Backup { url: url.clone(), encrypt_to, ..config::Backup::default() })
         };
         assert!(with(Vec::new()).unwrap().is_some());
         assert!(matches!(with(vec![String::new()]), Err(SettingsError::NoKey)));

@@ -72,10 +72,7 @@ impl Settings {
         if !self.recipients.is_empty() {
             return Err(Unusable::Encrypted);
         }
-        let store = match &self.store {
-            Some(store) => store.clone(),
-            None => Store::open(&self.url, Missing::Refused, &|name| std::env::var(name).ok())?,
-        };
+        let store = Store::open(&self.url, Missing::Refused, &|name| std::env::var(name).ok())?;
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {

@@ -178,9 +178,6 @@ impl Worker {
     /// Opens the archive, retrying until it succeeds. Each attempt reads the credential files again. Returns `None` if
     /// the member stops first.
     async fn open(&self, destination: &Destination) -> Option<Store> {
-        if let Some(store) = &self.settings.store {
-            return Some(store.clone());
-        }
         let mut stopping = self.stopping.clone();
         loop {
             self.reporter.start_step("opening the archive");

@@ -19,7 +19,7 @@ use env::Disk;
 use types::LogPosition;
 
 use crate::cancellation::Cancellation;
-use crate::{backup, log};
+use crate::log;
 
 /// The pause between two attempts while no peer is available.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

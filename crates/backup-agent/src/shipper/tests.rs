@@ -57,10 +57,11 @@ impl Stalled {
             store: Arc::new(mvcc::Store::open(backend.clone()).unwrap().0),
         };
         let destination = Destination::new(disk, &setup.member_dir, &url);
-        let options = Options::new(&config::Backup { url, ..config::Backup::default() }).unwrap().unwrap();
-        let store = options.store.clone();
+        let store = Store::open(&url, backup::store::Missing::Made, &|_| None).unwrap();
+        let settings =
+            crate::Settings::parse(&config::Backup { url, ..config::Backup::default() }).unwrap().unwrap();
         let (stop, stopping) = watch::channel(false);
-        let worker = Worker::new(options.into(), setup, host, stopping);
+        let worker = Worker::new(settings, setup, host, stopping);
         let shipping = worker.into_shipping(store, destination, watch::Sender::new(false));
         backend.set_durable_index(0);
         backend.append(WriteSet { applied: Some(APPLIED), ..WriteSet::default() });
