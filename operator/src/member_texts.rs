@@ -16,9 +16,9 @@ pub(crate) const UPLOAD_UNCERTAIN: &str = "nobody knows";
 /// In the error for a reset of the root password, if the restored data is from before authentication was set up.
 pub(crate) const NO_ROOT_USER: &str = "there is no user root";
 
-/// Returns the error for a restore point whose name is taken, in its current and its original wording.
-pub(crate) fn mark_exists(name: &str) -> [String; 2] {
-    [format!("a mark named {name} already exists"), format!("there is a mark {name} already")]
+/// Returns the error for a restore point whose name is taken.
+pub(crate) fn mark_exists(name: &str) -> String {
+    format!("a mark named {name} already exists")
 }
 
 #[cfg(test)]
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn members_still_write_every_phrase() {
-        let [mark_exists, _] = mark_exists("{0}");
+        let mark_exists = mark_exists("{0}");
 
         for (phrase, file) in [
             (DISK_NEARLY_FULL, "server/src/node/report.rs"),

@@ -19,7 +19,6 @@ pub use member::{EtcdMember, EtcdMemberSpec, EtcdMemberStatus, Start};
 pub use quota::{Quota, QuotaMode};
 pub use restore::{EtcdRestore, EtcdRestoreSpec, EtcdRestoreStatus, NoQuorumPeriod};
 
-
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt as _;
 

@@ -2,7 +2,6 @@
 //!
 //! They must not change: the chart, dashboards and users' scripts rely on them.
 
-
 /// Label: the cluster that an object belongs to.
 pub const CLUSTER: &str = "retcd.io/cluster";
 /// Pod label: `voter`, `learner`, or `job` for a pod that runs `etcdutl` or `etcdctl`.

@@ -11,7 +11,6 @@ use tls::issuing::{self, Subject};
 
 use crate::api::names;
 
-
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Pair {

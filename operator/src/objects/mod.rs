@@ -22,7 +22,6 @@ use sha2::{Digest as _, Sha256};
 
 use crate::api::{EtcdCluster, ExtraMetadata, names};
 
-
 /// Returns the name, labels and owner reference for an object that is garbage-collected with its cluster.
 pub fn metadata(cluster: &EtcdCluster, name: &str) -> ObjectMeta {
     ObjectMeta {

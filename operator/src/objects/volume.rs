@@ -14,7 +14,6 @@ use super::job::is_own_newest_state;
 use super::{extended, fingerprint, metadata, permitted};
 use crate::api::{EtcdCluster, EtcdMemberSpec, ExtraMetadata, Release, Storage, names};
 
-
 /// The contents of the annotation on a member's PVC. The operator can re-create the EtcdMember from it, even after the
 /// EtcdCluster was deleted and created again with the same name.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]

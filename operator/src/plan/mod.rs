@@ -59,7 +59,6 @@ pub(crate) use timers::FAULT_LIMIT;
 pub use timers::Timers;
 pub use world::*;
 
-
 /// The decision of one planning rule.
 enum Decision {
     Do(Step, Doing),

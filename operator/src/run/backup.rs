@@ -203,7 +203,7 @@ async fn create_full_backup(client: &Client) -> State {
 
 async fn create_mark(client: &Client, name: &str, was_tried: bool) -> State {
     let request = retcdpb::BackupMarkRequest { name: name.to_owned() };
-    let is_taken = |error: &Error| mark_exists(name).iter().any(|text| error.to_string().contains(text));
+    let is_taken = |error: &Error| error.to_string().contains(&mark_exists(name));
 
     let revision = match client.with_timeout(MARK_TIMEOUT).call(request).await {
         Ok(made) => made.revision,
@@ -398,7 +398,6 @@ mod tests {
             (LATE, "context deadline exceeded", false, "Running"),
             (REFUSED, "a mark named here already exists", false, "Failed"),
             (REFUSED, "a mark named here already exists", true, "Done"),
-            (REFUSED, "there is a mark here already", true, "Done"),
             (REFUSED, "s3://b/p/owner: it already exists", true, "Refused"),
             (REFUSED, "a mark named here-2 already exists", true, "Refused"),
             (REFUSED, "a full backup is already running", false, "Refused"),

@@ -17,7 +17,7 @@ use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request as Op;
 use client::proto::mvccpb::KeyValue;
 use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse};
-use client::{Client, Code, Error, Txn, Condition};
+use client::{Client, Code, Condition, Error, Txn};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, rule_key};

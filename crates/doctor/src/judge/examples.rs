@@ -449,10 +449,6 @@ const EXAMPLES: &[(&str, Change)] = &[
         o.counts(0, &first, &(histogram(name, 200, 50) + changes + " 5\n"));
     }),
     ("slow-sync", |o| {
-        let page = "etcd_disk_wal_fsync_duration_seconds_count 100\nretcd_wal_unsynced_bytes 4096\n";
-        o.counts(0, page, page);
-    }),
-    ("slow-sync", |o| {
         let page = "retcd_wal_unsynced_bytes 0\nretcd_wal_pending_write_age_seconds 12\n";
         o.counts(0, page, page);
     }),

@@ -254,7 +254,7 @@ fn health(samples: &Samples) -> Health {
         _ => Quarantine::Outvoted,
     };
     Health {
-        wal_pending_seconds: pending_seconds(samples).unwrap_or_default(),
+        wal_pending_seconds: samples.value("retcd_wal_pending_write_age_seconds").unwrap_or_default(),
         damaged_pages,
         damaged_wal_segments,
         quarantine: quarantine.into(),
@@ -263,16 +263,6 @@ fn health(samples: &Samples) -> Health {
         restart_obstacle: if is_damaged { "its files are damaged" } else { "" }.to_owned(),
         ..Health::default()
     }
-}
-
-fn pending_seconds(samples: &Samples) -> Option<f64> {
-    samples.value("retcd_wal_pending_write_age_seconds").or_else(|| {
-        // retcd 0.3.0 shows only the committed entries that wait.
-        let name = "retcd_wal_unsynced_bytes";
-        let bytes = samples.first.value(name)?.min(samples.value(name)?);
-        let syncs = samples.grown("etcd_disk_wal_fsync_duration_seconds_count")?;
-        (bytes > 0.0 && syncs == 0.0).then_some(samples.seconds)
-    })
 }
 
 /// A peer that has never been connected has no series.
