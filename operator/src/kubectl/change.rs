@@ -213,10 +213,10 @@ fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
     anyhow::bail!("nothing was changed")
 }
 
-/// Returns the kind of backup that the flags ask for. `--verify` is an alias of `--proof`.
+/// Returns the kind of backup that the flags ask for.
 fn backup_kind(flags: &Flags) -> anyhow::Result<BackupKind> {
-    Ok(match (flags.bool("full"), flags.bool("proof") || flags.bool("verify")) {
-        (true, true) => anyhow::bail!("choose one of --full and --proof (or --verify)"),
+    Ok(match (flags.bool("full"), flags.bool("verify")) {
+        (true, true) => anyhow::bail!("choose one of --full and --verify"),
         (true, _) => BackupKind::Full,
         (_, true) => BackupKind::Proof,
         _ => BackupKind::Mark,
@@ -257,11 +257,9 @@ mod tests {
     }
 
     #[test]
-    fn verify_is_an_alias_of_proof() {
-        for name in ["proof", "verify"] {
-            assert!(matches!(backup_kind(&flags("backup", &[(name, "true")])), Ok(BackupKind::Proof)));
-            assert!(backup_kind(&flags("backup", &[(name, "true"), ("full", "true")])).is_err());
-        }
+    fn verify_asks_for_a_verification_and_excludes_a_full_backup() {
+        assert!(matches!(backup_kind(&flags("backup", &[("verify", "true")])), Ok(BackupKind::Proof)));
+        assert!(backup_kind(&flags("backup", &[("verify", "true"), ("full", "true")])).is_err());
     }
 
     /// `--into "$UNSET"` used to restore in place.

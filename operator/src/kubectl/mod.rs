@@ -79,12 +79,10 @@ pub static ROOT: Command = Command::group(
             ),
             FlagSpec::new("full", Kind::Bool, "upload a full backup instead of creating a restore point"),
             FlagSpec::new(
-                "proof",
+                "verify",
                 Kind::Bool,
-                "instead of creating a restore point, verify the archive by restoring it onto a temporary volume; \
-                 also available as --verify",
+                "instead of creating a restore point, verify the archive by restoring it onto a temporary volume",
             ),
-            FlagSpec::new("verify", Kind::Bool, "alias of --proof"),
         ]),
         Command::command(
             "history",

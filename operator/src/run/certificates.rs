@@ -368,7 +368,7 @@ fn rotation_requests(cluster: &EtcdCluster) -> String {
 async fn generate_ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, Missing> {
     // The timestamp distinguishes the CA from earlier ones.
     let name = format!("{} {}", super::log::name(cluster), Timestamp::now());
-    let lifetime = operator.settings.authority_lifetime;
+    let lifetime = operator.settings.ca_lifetime;
     let ca = Ca::new(&name, &rotation_requests(cluster), SystemTime::now(), lifetime)
         .map_err(generation_failed)?;
     let secret = names::ca_secret(&cluster.name_any());

@@ -37,7 +37,7 @@ pub struct Settings {
     /// The DNS domain of the Kubernetes cluster.
     pub domain: String,
     pub certificate_lifetime: Duration,
-    pub authority_lifetime: Duration,
+    pub ca_lifetime: Duration,
     /// The directory for the certificate files used to connect to members.
     pub scratch_dir: PathBuf,
 }

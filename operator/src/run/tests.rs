@@ -36,7 +36,7 @@ pub(super) fn settings() -> Settings {
         images: Images { retcd: "retcd:1".to_owned(), etcd: "etcd:{version}".to_owned() },
         domain: "cluster.local".to_owned(),
         certificate_lifetime: Duration::from_secs(86_400),
-        authority_lifetime: Duration::from_secs(864_000),
+        ca_lifetime: Duration::from_secs(864_000),
         scratch_dir: std::env::temp_dir(),
     }
 }
