@@ -8,8 +8,9 @@
 //! | `restore --to-time` | Unless it reports a gap, it has each write before that time and none after it, within [`PRECISION_MS`] |
 //! | `restore --to-revision` | It succeeds, and the time or period that it prints fits the write |
 //!
-//! `RETCD_BACKUP_SEED` is the first seed, `RETCD_BACKUP_RUNS` the number of seeds, and `RETCD_BACKUP_FAULTS` the number
-//! of faults in each. `RETCD_BIN_DIR` selects other binaries. A seed fixes the settings and the faults, but not the races.
+//! `RETCD_BACKUP_SEED` is the first seed, and `RETCD_BACKUP_RUNS` the number of seeds. `RETCD_BACKUP_FAULT_LIST` names the
+//! [`FAULTS`] of each drill, separated by commas. Without it, each seed draws `RETCD_BACKUP_FAULTS` faults. Without both,
+//! the faults are [`DEFAULT_FAULTS`]. `RETCD_BIN_DIR` selects other binaries. A seed fixes the settings, but not the races.
 
 mod gate;
 mod record;
@@ -43,8 +44,9 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 const RESTORES_PER_PERIOD: usize = 3;
 /// The preloaded library that steps a member's wall clock.
 const CLOCK_LIBRARY: &str = "clock_offset.so";
-/// This seed pauses a member and fills the storage, with an encrypted archive.
+/// This seed encrypts the archive.
 const DEFAULT_SEED: u64 = 14;
+const DEFAULT_FAULTS: &str = "clock-behind,kill,pause,storage-full";
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -57,16 +59,17 @@ enum Fault {
     RefuseWrites(Refusal),
 }
 
-const FAULTS: [Fault; 9] = [
-    Fault::Pause,
-    Fault::Cut,
-    Fault::Kill,
-    Fault::Stop,
-    Fault::ClockStep(600),
-    Fault::ClockStep(-600),
-    Fault::ClockStep(-7200),
-    Fault::RefuseWrites((403, "AccessDenied")),
-    Fault::RefuseWrites((507, "XMinioStorageFull")),
+/// Seeds draw from this table by position.
+const FAULTS: [(&str, Fault); 9] = [
+    ("pause", Fault::Pause),
+    ("cut", Fault::Cut),
+    ("kill", Fault::Kill),
+    ("stop", Fault::Stop),
+    ("clock-ahead", Fault::ClockStep(600)),
+    ("clock-behind", Fault::ClockStep(-600)),
+    ("clock-far-behind", Fault::ClockStep(-7200)),
+    ("access-denied", Fault::RefuseWrites((403, "AccessDenied"))),
+    ("storage-full", Fault::RefuseWrites((507, "XMinioStorageFull"))),
 ];
 
 struct Drill {
@@ -348,10 +351,29 @@ fn millis(time: &Value) -> anyhow::Result<i64> {
     Ok(time.as_str().context("no time")?.parse::<Timestamp>()?.as_millisecond())
 }
 
-fn drill(seed: u64, fault_count: u64) -> anyhow::Result<()> {
+/// Returns the faults that the environment variables ask for.
+fn choose_faults(draw: &mut Draw) -> anyhow::Result<Vec<Fault>> {
+    if let Ok(list) = std::env::var("RETCD_BACKUP_FAULT_LIST") {
+        return parse_faults(&list);
+    }
+
+    match number("RETCD_BACKUP_FAULTS", 0)? {
+        0 => parse_faults(DEFAULT_FAULTS),
+        count => Ok((0..count).map(|_| FAULTS[draw.below(FAULTS.len() as u64) as usize].1).collect()),
+    }
+}
+
+fn parse_faults(list: &str) -> anyhow::Result<Vec<Fault>> {
+    let parse = |name| {
+        let known = FAULTS.iter().find(|(known, _)| *known == name);
+        known.map(|(_, fault)| *fault).with_context(|| format!("there is no fault {name:?}"))
+    };
+    list.split(',').map(parse).collect()
+}
+
+fn drill(seed: u64) -> anyhow::Result<()> {
     let mut drill = Drill::start(seed)?;
-    let faults =
-        Vec::from_iter((0..fault_count).map(|_| FAULTS[drill.draw.below(FAULTS.len() as u64) as usize]));
+    let faults = choose_faults(&mut drill.draw)?;
     println!("seed {seed}: {faults:?}");
 
     let began = now();
@@ -368,7 +390,7 @@ fn drill(seed: u64, fault_count: u64) -> anyhow::Result<()> {
 fn the_backup_commands_claim_only_what_is_true() -> anyhow::Result<()> {
     let first = number("RETCD_BACKUP_SEED", DEFAULT_SEED)?;
     for seed in first..first + number("RETCD_BACKUP_RUNS", 1)? {
-        drill(seed, number("RETCD_BACKUP_FAULTS", 2)?).with_context(|| format!("seed {seed}"))?;
+        drill(seed).with_context(|| format!("seed {seed}"))?;
     }
     Ok(())
 }
