@@ -4,6 +4,7 @@ mod client_builder;
 mod client_calls;
 mod client_locks;
 mod client_watches;
+mod documented_names;
 mod lifecycle;
 mod settings;
 
