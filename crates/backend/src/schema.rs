@@ -48,10 +48,10 @@ pub const AUTH_REVISION: &[u8] = b"authRevision";
 pub const REMOVED: &[u8] = b"removed";
 
 /// The keys in `meta` that [`Backend::hash`] excludes.
-pub const UNHASHED_META_KEYS: [&[u8]; 3] = [CONSISTENT_INDEX, TERM, STORAGE_VERSION];
+pub(crate) const UNHASHED_META_KEYS: [&[u8]; 3] = [CONSISTENT_INDEX, TERM, STORAGE_VERSION];
 
 /// Returns the consistent index and term stored in the database. Missing values are 0.
-pub fn stored_position(view: &View) -> Result<LogPosition, Error> {
+pub(crate) fn stored_position(view: &View) -> Result<LogPosition, Error> {
     let number = |key| read_u64(view, BucketId::Meta, key);
     Ok(LogPosition { index: number(CONSISTENT_INDEX)?.unwrap_or(0), term: number(TERM)?.unwrap_or(0) })
 }
@@ -161,7 +161,7 @@ pub fn member_key(id: MemberId) -> Bytes {
 }
 
 /// Returns the key of an alarm, which is an encoded `AlarmMember`. `kind` is the protobuf number of the alarm type.
-pub fn alarm_key(member: MemberId, kind: i32) -> Bytes {
+pub(crate) fn alarm_key(member: MemberId, kind: i32) -> Bytes {
     let mut key = Vec::with_capacity(14);
     for (tag, number) in [(0x08, member.0), (0x10, kind as i64 as u64)] {
         if number != 0 {

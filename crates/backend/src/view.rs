@@ -210,7 +210,7 @@ impl View {
 
     /// Returns the log position that the next commit will write, or `None` if no applied entry is waiting to be
     /// committed.
-    pub fn pending_position(&self) -> Option<LogPosition> {
+    pub(crate) fn pending_position(&self) -> Option<LogPosition> {
         self.segments_newest_first().find_map(|segment| segment.read().applied)
     }
 

@@ -24,7 +24,7 @@ use types::MemberId;
 use crate::Moment;
 
 /// The path of the manifest, which names the cluster that owns the archive.
-pub const MANIFEST: &str = "retcd-backup.json";
+pub(crate) const MANIFEST: &str = "retcd-backup.json";
 /// The maximum length of a mark name.
 const LONGEST_MARK: usize = 100;
 

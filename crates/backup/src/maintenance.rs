@@ -131,7 +131,7 @@ async fn merge_all(
 ///
 /// # Errors
 /// A request to the object storage failed. The next call does the remaining work.
-pub async fn merge_due(store: &Store, policy: &Policy, now: Moment) -> Result<Catalog, StoreError> {
+pub(crate) async fn merge_due(store: &Store, policy: &Policy, now: Moment) -> Result<Catalog, StoreError> {
     run_merges(store, |catalog| catalog.merges_for(now, policy.window.is_none())).await
 }
 

@@ -58,7 +58,7 @@ impl Catalog {
     }
 
     /// Like [`merges`](Self::merges). Set `by_age` if lifecycle rules delete old objects.
-    pub fn merges_for(&self, now: Moment, by_age: bool) -> Vec<Merge> {
+    pub(crate) fn merges_for(&self, now: Moment, by_age: bool) -> Vec<Merge> {
         let mut merges = Vec::new();
         for (level, span) in (1..).zip(SPANS) {
             for line in self.logged_lines() {

@@ -93,7 +93,7 @@ impl Store {
     ///
     /// # Errors
     /// The object storage failed.
-    pub async fn survey_within(&self, limits: Limits) -> Result<Survey, StoreError> {
+    pub(crate) async fn survey_within(&self, limits: Limits) -> Result<Survey, StoreError> {
         self.survey_focused(self.outline().await?, limits, Focus::default()).await
     }
 

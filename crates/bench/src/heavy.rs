@@ -117,7 +117,7 @@ pub fn put(key: String, value_bytes: usize) -> PutRequest {
 }
 
 /// Writes the keys that the lists read.
-pub async fn fill_list(authority: &str) -> anyhow::Result<()> {
+pub(crate) async fn fill_list(authority: &str) -> anyhow::Result<()> {
     let (channel, method) =
         (Channel::connect(authority).await?, Method::new(authority, "/etcdserverpb.KV/Put")?);
     let write = async |first: usize| {

@@ -60,7 +60,7 @@ pub struct LoginReport {
 
 impl LoginReport {
     /// Returns the factor by which a burst of logins raises the p99 latency of puts, as the median over all rounds.
-    pub fn p99_ratio(&self) -> f64 {
+    pub(crate) fn p99_ratio(&self) -> f64 {
         let ratio =
             |(quiet, busy, _): &(Duration, Duration, Duration)| busy.as_secs_f64() / quiet.as_secs_f64();
         let mut ratios: Vec<f64> = self.rounds.iter().map(ratio).collect();

@@ -76,7 +76,7 @@ pub struct ServerPlan {
 
 impl ServerPlan {
     /// Returns the `host:port` that serves the JSON gateway.
-    pub fn http_authority(&self) -> String {
+    pub(crate) fn http_authority(&self) -> String {
         format!("127.0.0.1:{}", self.http_port.unwrap_or(self.client_port))
     }
 }
@@ -359,7 +359,7 @@ pub fn memory(pid: u32) -> anyhow::Result<Memory> {
 /// The host reclaims a guest's free memory and supplies it again page by page on first use, which is more than ten
 /// times as expensive as a normal access. Without this step, a server's results would depend on the previous
 /// measurement. The faster server would also be penalised, because it stores more data in the same time.
-pub fn warm_memory(bytes: usize) -> anyhow::Result<()> {
+pub(crate) fn warm_memory(bytes: usize) -> anyhow::Result<()> {
     const PAGE_BYTES: usize = 4096;
     let info = fs::read_to_string("/proc/meminfo").context("cannot read /proc/meminfo")?;
     let free = parse_kib(&info, "MemAvailable:") / 2;
@@ -378,7 +378,7 @@ fn parse_kib(text: &str, name: &str) -> u64 {
 }
 
 /// Rejects a directory on tmpfs, where fsync costs nothing and the measurements would be meaningless.
-pub fn require_real_disk(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn require_real_disk(dir: &Path) -> anyhow::Result<()> {
     const TMPFS_MAGIC: u64 = 0x0102_1994;
     let info = rustix::fs::statfs(dir).with_context(|| format!("cannot examine {}", dir.display()))?;
     ensure!(

@@ -95,7 +95,7 @@ pub fn scheme() -> &'static str {
 }
 
 /// Returns the `host:port` of a client URL. Fails if the URL has no port, or a scheme other than [`scheme`].
-pub fn authority_of(endpoint: &str) -> anyhow::Result<String> {
+pub(crate) fn authority_of(endpoint: &str) -> anyhow::Result<String> {
     let scheme = scheme();
     let bare = endpoint.strip_prefix(&format!("{scheme}://")).unwrap_or(endpoint).trim_end_matches('/');
     anyhow::ensure!(!bare.contains("://"), "{endpoint}: only {scheme}:// client URLs can be used here");
@@ -201,7 +201,7 @@ impl Channel {
     }
 
     /// Like [`Self::call_raw`], but discards the response message.
-    pub async fn call_raw_unread(&self, method: &Method, body: Bytes) -> Result<(), Status> {
+    pub(crate) async fn call_raw_unread(&self, method: &Method, body: Bytes) -> Result<(), Status> {
         self.send_only(method, body).await?.finish().await
     }
 

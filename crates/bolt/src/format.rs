@@ -32,7 +32,8 @@ mod checksum;
 mod meta;
 mod page;
 
-pub use checksum::{CHECKSUM_BYTES, Checksum, Link, SEAL_VERSION, SEALED_META_BYTES, Seal};
+pub use checksum::{CHECKSUM_BYTES, Checksum, Link, SEALED_META_BYTES, Seal};
+pub(crate) use checksum::{SEAL_VERSION};
 pub(crate) use checksum::{Table, table_entry_at};
 pub use meta::{FREELIST_NOT_PERSISTED, META_BYTES, Meta, MetaError, VERSION};
 pub(crate) use page::{Bounds, leading_number, write_branch_element, write_leaf_element};
@@ -57,18 +58,18 @@ pub const FLAG_BRANCH: u16 = 0x01;
 /// Flag of a leaf page.
 pub const FLAG_LEAF: u16 = 0x02;
 /// Flag of a meta page.
-pub const FLAG_META: u16 = 0x04;
+pub(crate) const FLAG_META: u16 = 0x04;
 /// Flag of a freelist page.
-pub const FLAG_FREELIST: u16 = 0x10;
+pub(crate) const FLAG_FREELIST: u16 = 0x10;
 /// Flag of a leaf element whose value is a nested bucket.
-pub const ELEMENT_BUCKET: u32 = 0x01;
+pub(crate) const ELEMENT_BUCKET: u32 = 0x01;
 /// The maximum key size in bytes.
 pub const MAX_KEY_BYTES: usize = 32_768;
 /// The maximum value size in bytes.
 pub const MAX_VALUE_BYTES: usize = (1 << 31) - 2;
 /// The maximum number of elements in a page. It is one less than the largest `u16`, because freelist pages use a count
 /// of 0xFFFF as a marker.
-pub const MAX_ELEMENTS: usize = 0xFFFE;
+pub(crate) const MAX_ELEMENTS: usize = 0xFFFE;
 /// The smallest supported page size.
 pub const MIN_PAGE_SIZE: usize = 1024;
 /// The largest supported page size.
@@ -79,7 +80,7 @@ pub const MAX_DEPTH: usize = 64;
 const _: () = assert!(usize::BITS >= 64, "file offsets are stored in usize");
 
 /// Returns whether `page_size` is a power of two from [`MIN_PAGE_SIZE`] to [`MAX_PAGE_SIZE`].
-pub fn valid_page_size(page_size: usize) -> bool {
+pub(crate) fn valid_page_size(page_size: usize) -> bool {
     page_size.is_power_of_two() && (MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(&page_size)
 }
 

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::format::{PageError, PageId};
 
 /// The maximum number of damaged pages that are remembered.
-pub const MAX_DAMAGED_PAGES: usize = 100;
+pub(crate) const MAX_DAMAGED_PAGES: usize = 100;
 
 /// The results of verifying the pages of one file. Clones share them.
 ///

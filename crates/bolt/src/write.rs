@@ -22,7 +22,7 @@ use crate::node::{Body, BranchEntry, LeafEntry, Location, NodeId, Nodes};
 use crate::reach::for_each_span;
 
 /// The default fraction of a page that is filled when a node is split.
-pub const DEFAULT_FILL_PERCENT: f32 = 0.5;
+pub(crate) const DEFAULT_FILL_PERCENT: f32 = 0.5;
 
 /// A callback that receives a key and its value (`None` for a bucket), and returns whether to continue.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> ControlFlow<()>;
@@ -267,7 +267,7 @@ impl<'tx> BucketMut<'tx> {
     }
 
     /// Like [`BucketMut::bucket`], but consumes `self`.
-    pub fn into_bucket(self, name: &[u8]) -> Result<Option<BucketMut<'tx>>, Error> {
+    pub(crate) fn into_bucket(self, name: &[u8]) -> Result<Option<BucketMut<'tx>>, Error> {
         let index = self.trees.open_bucket(self.index, name)?;
         Ok(index.map(|index| BucketMut { trees: self.trees, index }))
     }

@@ -227,14 +227,14 @@ impl Samples {
     /// between the samples.
     ///
     /// This detects very slow operations, which are too few to affect a percentile over the member's whole uptime.
-    pub fn mean_of_long(&self, name: &str, part: f64) -> Option<f64> {
+    pub(crate) fn mean_of_long(&self, name: &str, part: f64) -> Option<f64> {
         let [sum, count] = ["sum", "count"].map(|what| self.grown(&format!("{name}_{what}")));
         let (sum, count) = (sum?, count?);
         (count >= 2.0 && sum > self.seconds * part).then(|| sum / count)
     }
 
     /// Returns the increases of a counter, grouped by one label. Groups that did not increase are omitted.
-    pub fn grown_by(&self, name: &str, label: &str) -> BTreeMap<&str, f64> {
+    pub(crate) fn grown_by(&self, name: &str, label: &str) -> BTreeMap<&str, f64> {
         let before = self.first.by(name, label);
         let grown = self.last.by(name, label).into_iter();
         let grown = grown.map(|(value, sum)| (value, sum - before.get(value).copied().unwrap_or_default()));
@@ -243,12 +243,12 @@ impl Samples {
 
     /// Returns a percentile of a histogram. It is computed from the observations between the two samples if there are
     /// enough, and otherwise from all observations since the member started. Returns `None` if those are also too few.
-    pub fn percentile(&self, name: &str, part: f64) -> Option<f64> {
+    pub(crate) fn percentile(&self, name: &str, part: f64) -> Option<f64> {
         self.percentile_of(name, ("", ""), part, MIN_OBSERVATIONS)
     }
 
     /// Like [`Self::percentile`], but only for the series with this label, and with at least `fewest` observations.
-    pub fn percentile_of(&self, name: &str, label: (&str, &str), part: f64, fewest: f64) -> Option<f64> {
+    pub(crate) fn percentile_of(&self, name: &str, label: (&str, &str), part: f64, fewest: f64) -> Option<f64> {
         self.latency_of(name, label, part, fewest).map(|figure| figure.seconds)
     }
 

@@ -198,7 +198,7 @@ impl Endpoint {
 }
 
 /// Returns whether two URLs are equal apart from their schemes.
-pub fn same_address(one: &str, other: &str) -> bool {
+pub(crate) fn same_address(one: &str, other: &str) -> bool {
     without_scheme(one) == without_scheme(other)
 }
 

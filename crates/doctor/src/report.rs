@@ -59,7 +59,7 @@ impl Choice {
 
     /// Returns whether any selected check needs more than the client API, and may therefore need a second metrics
     /// sample.
-    pub fn wants_counters(&self) -> bool {
+    pub(crate) fn wants_counters(&self) -> bool {
         causes().any(|cause| self.wants(cause) && cause.depth != Depth::Port)
     }
 }

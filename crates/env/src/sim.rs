@@ -36,7 +36,7 @@ use rustix::mm::{MapFlags, ProtFlags};
 use crate::{DIRECT_BLOCK_LEN, DirEntry, Disk, File, LockKind, Mapping, OpenMode, Random, SeededRandom};
 
 /// The maximum length of a simulated file in bytes.
-pub const FILE_CAPACITY: usize = 1 << 30;
+pub(crate) const FILE_CAPACITY: usize = 1 << 30;
 const SECTOR: u64 = 512;
 
 /// The fault to inject when the operation counter reaches the value given to [`SimDisk::fail_after`].

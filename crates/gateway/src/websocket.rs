@@ -32,7 +32,7 @@ const CONTROL_BYTES: usize = 125;
 /// The close code for a normal closure.
 pub const CLOSE_NORMAL: u16 = 1000;
 /// The close code for a protocol error.
-pub const CLOSE_PROTOCOL: u16 = 1002;
+pub(crate) const CLOSE_PROTOCOL: u16 = 1002;
 /// The close code for a message that is too large.
 pub const CLOSE_TOO_BIG: u16 = 1009;
 

@@ -72,7 +72,7 @@ impl Body {
     }
 
     /// Returns whether the peer has ended its side of the stream.
-    pub fn is_received(&self) -> bool {
+    pub(crate) fn is_received(&self) -> bool {
         self.0.core.borrow().is_received(self.0.key)
     }
 }

@@ -231,7 +231,7 @@ impl Load {
     }
 
     /// Returns the number of writes that one member has acknowledged so far.
-    pub fn written_by(&self, member: &str) -> u64 {
+    pub(crate) fn written_by(&self, member: &str) -> u64 {
         let by = self.shared.written_by.lock().unwrap_or_else(PoisonError::into_inner);
         by.get(member).copied().unwrap_or(0)
     }

@@ -19,7 +19,7 @@ impl Normaliser {
     }
 
     /// Replaces an ID with `name`, in decimal, in hexadecimal, and in hexadecimal padded to 16 digits.
-    pub fn replace_id(&mut self, id: u64, name: &str) {
+    pub(crate) fn replace_id(&mut self, id: u64, name: &str) {
         self.replace(id.to_string(), name);
         self.replace(format!("{id:x}"), name);
         self.replace(format!("{id:016x}"), name);
@@ -43,7 +43,7 @@ impl Normaliser {
 
 /// Replaces every number from `granted - 60` to `granted - 1` in the text with `granted`. This hides how far a lease's
 /// remaining TTL has decreased while the test ran.
-pub fn fresh_lease(text: &str, granted: u64) -> String {
+pub(crate) fn fresh_lease(text: &str, granted: u64) -> String {
     let mut out = String::new();
     for part in text.split_inclusive(|character: char| !character.is_ascii_digit()) {
         let digits = part.trim_end_matches(|character: char| !character.is_ascii_digit());

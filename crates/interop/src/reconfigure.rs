@@ -20,7 +20,7 @@ pub const NOT_NOW: [&str; 3] = [
 /// The path of the MemberList method.
 pub const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 /// A request for the member list as the contacted member knows it, which may be stale.
-pub const AS_KNOWN_THERE: MemberListRequest = MemberListRequest { linearizable: false };
+pub(crate) const AS_KNOWN_THERE: MemberListRequest = MemberListRequest { linearizable: false };
 /// A request for the current member list.
 pub const LINEARIZABLE: MemberListRequest = MemberListRequest { linearizable: true };
 

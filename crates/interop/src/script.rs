@@ -122,7 +122,7 @@ impl Script {
     }
 
     /// Makes a call and records the response, after `blur` has removed the parts that may differ.
-    pub async fn call_blurred<R: Message + Default + Debug>(
+    pub(crate) async fn call_blurred<R: Message + Default + Debug>(
         &mut self,
         name: &str,
         path: &str,
@@ -161,7 +161,7 @@ impl Script {
     }
 
     /// Sends bytes that need not be a valid message, and records the outcome.
-    pub async fn call_bytes(&mut self, name: &str, path: &str, message: &[u8]) {
+    pub(crate) async fn call_bytes(&mut self, name: &str, path: &str, message: &[u8]) {
         let method = self.method(path);
         let call = self.channel.call_raw(&method, frame_raw(message));
         let text = match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
@@ -178,7 +178,7 @@ impl Script {
     }
 
     /// Like [`Self::ctl`], with environment variables and standard input.
-    pub async fn ctl_with(
+    pub(crate) async fn ctl_with(
         &mut self,
         name: &str,
         args: &[&str],
@@ -210,7 +210,7 @@ impl Script {
     }
 
     /// Runs `etcdctl` without recording.
-    pub async fn ctl_quiet(
+    pub(crate) async fn ctl_quiet(
         &self,
         args: &[&str],
         variables: &[(&str, &str)],
@@ -231,7 +231,7 @@ impl Script {
     }
 
     /// Runs a long-running `etcdctl` command without recording.
-    pub async fn ctl_until(
+    pub(crate) async fn ctl_until(
         &self,
         args: &[&str],
         input: &str,
@@ -268,7 +268,7 @@ impl Script {
     }
 
     /// Sends an HTTP request without recording.
-    pub async fn http_quiet(
+    pub(crate) async fn http_quiet(
         &self,
         verb: &str,
         path: &str,
@@ -293,7 +293,7 @@ impl Script {
     }
 
     /// Receives one watch response and records it.
-    pub async fn watch_response(&mut self, name: &str, watching: &mut Watching) -> Option<WatchResponse> {
+    pub(crate) async fn watch_response(&mut self, name: &str, watching: &mut Watching) -> Option<WatchResponse> {
         let response = watching.next().await;
         match &response {
             Ok(Some(response)) => self.note(name, &format!("{response:#?}")),

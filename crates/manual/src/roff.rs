@@ -24,7 +24,7 @@ impl Page {
     }
 
     /// Adds a subsection heading.
-    pub fn subsection(&mut self, title: &str) {
+    pub(crate) fn subsection(&mut self, title: &str) {
         let _ = writeln!(self.0, ".SS {}", escape(title));
     }
 

@@ -6,7 +6,7 @@ use cli::{CommandSpec, FlagSpec};
 use crate::roff::Page;
 
 /// Returns the manual page of `etcdctl`.
-pub fn etcdctl_page() -> String {
+pub(crate) fn etcdctl_page() -> String {
     let mut page = Page::new("etcdctl", "command-line client of retcd and etcd");
     page.section("SYNOPSIS");
     page.text("etcdctl [global options] command [options] [arguments]");
@@ -51,7 +51,7 @@ pub fn etcdctl_page() -> String {
 }
 
 /// Returns the manual page of `etcdutl`.
-pub fn etcdutl_page() -> String {
+pub(crate) fn etcdutl_page() -> String {
     let mut page = Page::new("etcdutl", "tool for snapshots and for the files of stopped members");
     page.section("SYNOPSIS");
     page.text("etcdutl [global options] command [options] [arguments]");

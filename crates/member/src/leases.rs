@@ -63,7 +63,7 @@ fn decide_up_to(
 
 /// Renews a lease if this member took over the leases in `term`. Returns the TTL in seconds, or `None` if the lease was
 /// not renewed. The caller must check that this member is the leader in `term`.
-pub fn renew_in_term(
+pub(crate) fn renew_in_term(
     lessor: &mut Lessor,
     status: &RaftStatus,
     term: u64,

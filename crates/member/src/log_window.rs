@@ -90,12 +90,12 @@ impl LogWindow {
     }
 
     /// Sets whether there are other members that could need applied entries.
-    pub fn set_has_followers(&mut self, has_followers: bool) {
+    pub(crate) fn set_has_followers(&mut self, has_followers: bool) {
         self.has_followers = has_followers;
     }
 
     /// Sets the current size of a snapshot, which determines the byte limit. Pass 0 if there are no followers.
-    pub fn set_snapshot_bytes(&mut self, bytes: u64) {
+    pub(crate) fn set_snapshot_bytes(&mut self, bytes: u64) {
         self.max_bytes = bytes.clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES).min(self.budget_bytes);
     }
 

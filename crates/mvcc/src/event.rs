@@ -94,7 +94,7 @@ impl Event {
     ///
     /// `previous` must return the key's raw record at `revision.main - 1`, if there is one. It is not called if the
     /// event created the key.
-    pub fn wire_with_previous(&self, previous: impl FnOnce() -> Option<Bytes>) -> &Bytes {
+    pub(crate) fn wire_with_previous(&self, previous: impl FnOnce() -> Option<Bytes>) -> &Bytes {
         self.wire_with_previous.get_or_init(|| match self.created {
             true => self.wire().clone(),
             false => previous().map_or_else(|| self.wire().clone(), |previous| self.encode(Some(&previous))),

@@ -85,7 +85,7 @@ pub fn encode(fields: &RecordFields<'_>) -> Bytes {
 }
 
 /// Encodes a record into memory from `arena`.
-pub fn encode_in(arena: &mut BytesArena, fields: &RecordFields<'_>) -> Bytes {
+pub(crate) fn encode_in(arena: &mut BytesArena, fields: &RecordFields<'_>) -> Bytes {
     arena.build(encoded_len(fields), |out| write(out, fields))
 }
 
@@ -114,17 +114,17 @@ pub fn encoded_len(fields: &RecordFields<'_>) -> usize {
 }
 
 /// Encodes the stored form of a tombstone into memory from `arena`.
-pub fn encode_tombstone_in(arena: &mut BytesArena, key: &[u8]) -> Bytes {
+pub(crate) fn encode_tombstone_in(arena: &mut BytesArena, key: &[u8]) -> Bytes {
     encode_in(arena, &RecordFields { key, ..RecordFields::default() })
 }
 
 /// Encodes the `KeyValue` that a watcher receives for a deletion.
-pub fn encode_deleted(key: &[u8], mod_revision: i64) -> Bytes {
+pub(crate) fn encode_deleted(key: &[u8], mod_revision: i64) -> Bytes {
     encode(&RecordFields { key, mod_revision, ..RecordFields::default() })
 }
 
 /// Appends a length-delimited field, even if it is empty.
-pub fn put_bytes_field(out: &mut impl BufMut, number: u32, bytes: &[u8]) {
+pub(crate) fn put_bytes_field(out: &mut impl BufMut, number: u32, bytes: &[u8]) {
     put_varint(out, u64::from(number << 3 | 2));
     put_varint(out, bytes.len() as u64);
     out.put_slice(bytes);

@@ -201,7 +201,7 @@ impl Store {
     }
 
     /// Like [`Store::open`], but periodically reports the fraction of records read so far, from 0 to 1.
-    pub fn open_with_progress(
+    pub(crate) fn open_with_progress(
         backend: Backend,
         report_progress: &mut dyn FnMut(f64),
     ) -> Result<(Self, Restored), ReadError> {

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
 /// Returns the inode of the socket with these addresses, or `None` if it is closed.
-pub fn inode_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+pub(crate) fn inode_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
     let inode = env::platform::socket_inode(local, remote).unwrap_or_else(|_| look_up(local, remote));
     inode.filter(|inode| *inode != 0)

@@ -274,7 +274,7 @@ impl Net {
     }
 
     /// Returns the Raft messages that one member has sent to another so far.
-    pub fn sent_messages(&self, from: usize, to: usize) -> SentMessages {
+    pub(crate) fn sent_messages(&self, from: usize, to: usize) -> SentMessages {
         self.handle.wire(from, to).said().clone()
     }
 

@@ -86,7 +86,7 @@ impl StreamDecoder {
     }
 
     /// Takes bytes of the response, and returns the kinds of the messages that they complete.
-    pub fn on_response(&self, bytes: &[u8]) -> Vec<MessageKind> {
+    pub(crate) fn on_response(&self, bytes: &[u8]) -> Vec<MessageKind> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut kinds = Vec::new();
         *state = match std::mem::take(&mut *state) {

@@ -28,7 +28,7 @@ pub const MAX_PREFIX_BYTES: usize = 1024;
 /// The maximum length of a rule key's value.
 pub const MAX_VALUE_BYTES: usize = 4096;
 /// The number of bytes after the rule's prefix that distinguish children. See [`child_of`].
-pub const MAX_CHILD_NAME_BYTES: usize = 256;
+pub(crate) const MAX_CHILD_NAME_BYTES: usize = 256;
 /// The start of the error message for a write that a rule refuses. The gRPC code is `ResourceExhausted`.
 pub const REFUSAL: &str = "retcd: prefix quota exceeded";
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 /// The maximum number of lanes. A lane is the request queue of one worker thread, so this also limits the number of
 /// worker threads. The low bits of a request ID hold the index of its lane.
-pub const LANE_COUNT: u16 = 16;
+pub(crate) const LANE_COUNT: u16 = 16;
 
 thread_local! {
     static INDEX: Cell<u8> = const { Cell::new(0) };

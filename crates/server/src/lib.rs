@@ -6,15 +6,15 @@
 //! | Module | Contents |
 //! |---|---|
 //! | [`start`] | Creates the others, connects them, and stops them in order |
-//! | [`background`] | The tasks that act on timers and on events from the apply thread |
+//! | `background` | The tasks that act on timers and on events from the apply thread |
 //! | [`node`] | The handle through which services, peers and tasks make requests |
-//! | [`driver`] | The threads, the queues between them, and the facts that they publish |
+//! | `driver` | The threads, the queues between them, and the facts that they publish |
 
 #![forbid(unsafe_code)]
 
-pub mod background;
+mod background;
 mod cancellation;
-pub mod driver;
+mod driver;
 #[warn(missing_docs)]
 pub mod embed;
 mod joining;
@@ -30,7 +30,7 @@ mod panics;
 mod polling;
 pub mod preflight;
 pub mod repair;
-pub mod security;
+mod security;
 pub mod start;
 mod startup_gate;
 pub mod systemd;
@@ -41,8 +41,8 @@ pub use api::listen;
 pub use background::{compactor, space, versions};
 pub use config;
 pub use datadir::{bootstrap, eager_purge};
-pub use driver::{Fatal, lanes, mailbox, reads};
-pub use joining::{discovery, restored};
+pub use driver::reads;
+pub use joining::restored;
 pub use panics::abort_on_panic;
 pub use telemetry::{log, otlp, profile};
 pub use types::error_chain;

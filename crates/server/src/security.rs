@@ -147,7 +147,7 @@ impl Security {
     }
 
     /// Logs the client TLS settings.
-    pub fn announce_client(&self, config: &Config) {
+    pub(crate) fn announce_client(&self, config: &Config) {
         if let Some(client) = &self.client {
             log::info!(
                 "starting with client TLS",
@@ -196,7 +196,7 @@ impl Security {
     ///
     /// # Errors
     /// The files have become unusable since startup.
-    pub fn of_clients(
+    pub(crate) fn of_clients(
         &self,
         with_http: bool,
         plain_too: bool,
@@ -209,7 +209,7 @@ impl Security {
     ///
     /// # Errors
     /// The files have become unusable since startup.
-    pub fn of_metrics(&self) -> Result<Option<api::grpc::Security>, SecurityError> {
+    pub(crate) fn of_metrics(&self) -> Result<Option<api::grpc::Security>, SecurityError> {
         let Some(client) = &self.client else { return Ok(None) };
         let acceptor =
             Acceptor::new(client, &BOTH_PROTOCOLS, log::tls_report()).map_err(SecurityError::Client)?;
@@ -228,7 +228,7 @@ impl Security {
     ///
     /// # Errors
     /// The certificate that is presented to peers cannot be used.
-    pub fn of_peers(&self) -> Result<Arc<dyn peer::net::Security>, SecurityError> {
+    pub(crate) fn of_peers(&self) -> Result<Arc<dyn peer::net::Security>, SecurityError> {
         let peers = Peers {
             acceptor: self.peer_acceptor.clone(),
             settings: self.peer.clone(),
@@ -258,7 +258,7 @@ fn encryption(acceptor: Acceptor, plain_too: bool) -> api::grpc::Security {
 ///
 /// # Errors
 /// The files cannot be written.
-pub fn renew_generated(config: &Config) -> Result<(), SecurityError> {
+pub(crate) fn renew_generated(config: &Config) -> Result<(), SecurityError> {
     for (side, files, urls) in [
         ("peer", &config.peer_tls, &[&config.listen_peer_urls][..]),
         ("client", &config.client_tls, &[&config.listen_client_urls, &config.listen_client_http_urls][..]),

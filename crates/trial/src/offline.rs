@@ -72,7 +72,7 @@ fn require_valid_hash(source: &Path, copy: &Path) -> Result<(), Error> {
 }
 
 /// A snapshot ends with the SHA-256 checksum of the database.
-pub fn has_valid_hash(path: &Path) -> io::Result<bool> {
+pub(crate) fn has_valid_hash(path: &Path) -> io::Result<bool> {
     Ok(SnapshotFile::open(path)?.verify()? == Verdict::Valid)
 }
 

@@ -80,7 +80,7 @@ impl Difference {
 
     /// Returns the first patch upgrade of `version` that removes the difference. Returns `None` if there is no such
     /// upgrade, or if `version` is not affected.
-    pub fn fixed_in(&self, version: Version) -> Option<Version> {
+    pub(crate) fn fixed_in(&self, version: Version) -> Option<Version> {
         self.affected.iter().find(|releases| releases.contains(version))?.fixed
     }
 }

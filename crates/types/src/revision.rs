@@ -64,9 +64,9 @@ impl std::error::Error for ParseRevisionError {}
 
 impl RecordKey {
     /// Length of an encoded key without the tombstone mark.
-    pub const REVISION_LEN: usize = 17;
+    pub(crate) const REVISION_LEN: usize = 17;
     /// Length of an encoded tombstone key.
-    pub const TOMBSTONE_LEN: usize = 18;
+    pub(crate) const TOMBSTONE_LEN: usize = 18;
 
     /// Returns the key of a put record.
     pub const fn put(revision: Revision) -> Self {

@@ -39,7 +39,7 @@ impl Selection {
 
 impl Catalog {
     /// Builds a catalog from a listing.
-    pub fn from_listed(objects: Vec<Listed>) -> Self {
+    pub(crate) fn from_listed(objects: Vec<Listed>) -> Self {
         // Take the newest write time only from the archive's own objects. Unrelated files may have been copied here
         // with any date.
         let own = objects.iter().filter(|object| Name::parse(&object.path).is_some());

@@ -208,7 +208,7 @@ impl Store {
     }
 
     /// Removes abandoned uploads if the archive is a directory. In a bucket, a lifecycle rule must remove them.
-    pub async fn remove_unfinished(&self) {
+    pub(crate) async fn remove_unfinished(&self) {
         if let Some(directory) = self.directory.clone() {
             let _ = tokio::task::spawn_blocking(move || unfinished::remove(&directory)).await;
         }

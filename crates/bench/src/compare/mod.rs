@@ -289,7 +289,7 @@ impl Results {
     }
 
     /// Returns the medians of A and B.
-    pub fn medians(&self, placement: Placement, metric: &str) -> Option<[f64; 2]> {
+    pub(crate) fn medians(&self, placement: Placement, metric: &str) -> Option<[f64; 2]> {
         let [a, b] = self.values.get(&placement)?.get(metric)?;
         Some([median(a)?, median(b)?])
     }

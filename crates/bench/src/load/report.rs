@@ -31,7 +31,7 @@ pub enum Class {
 }
 
 /// The names of the classes, indexed by [`Class`].
-pub const CLASS_NAMES: [&str; 8] =
+pub(crate) const CLASS_NAMES: [&str; 8] =
     ["put", "get", "range", "txn", "event", "lease-grant", "lease-keepalive", "lease-revoke"];
 
 /// The samples of one thread. They are merged at the end of the run.
@@ -206,7 +206,7 @@ impl Report {
     }
 
     /// Returns the successes per second over all classes except events.
-    pub fn operations_per_second(&self) -> f64 {
+    pub(crate) fn operations_per_second(&self) -> f64 {
         self.classes.iter().filter(|class| class.class != "event").map(|class| class.per_second).sum()
     }
 }

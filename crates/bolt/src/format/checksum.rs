@@ -36,7 +36,7 @@ use super::{META_BYTES, PAGE_HEADER_BYTES, PageError, PageFault, PageHeader, Pag
 /// The size of a stored [`Checksum`].
 pub const CHECKSUM_BYTES: usize = 8;
 /// The version of the checksum format.
-pub const SEAL_VERSION: u32 = 1;
+pub(crate) const SEAL_VERSION: u32 = 1;
 
 const HAS_TABLE: u32 = 1 << 31;
 const IS_COMPLETE: u32 = 1 << 30;
@@ -103,7 +103,7 @@ impl Checksum {
     }
 
     /// Returns whether the page is a branch or contains buckets, and so ends in a table of checksums.
-    pub fn has_table(self) -> bool {
+    pub(crate) fn has_table(self) -> bool {
         self.shape.get() & HAS_TABLE != 0
     }
 

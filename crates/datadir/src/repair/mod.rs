@@ -196,12 +196,12 @@ impl Repair<'_> {
 
     /// Like [`Repair::prepare`], but compares each candidate with `state`, the member's last commit. Without that, a
     /// wrong candidate is only rejected by the next start.
-    pub fn prepare_from(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
+    pub(crate) fn prepare_from(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
         self.prepare_with(need, std::slice::from_ref(state), |search| search.while_running(need))
     }
 
     /// Like [`Repair::prepare_from`], for when that has found no source: corrects the flipped bits in `state`.
-    pub fn prepare_corrected(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
+    pub(crate) fn prepare_corrected(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
         self.prepare_with(need, std::slice::from_ref(state), |search| search.try_correction())
     }
 
@@ -254,7 +254,7 @@ impl Repair<'_> {
 
     /// Fails if the WAL is damaged, because a start would then reject a prepared database. A record that is being written
     /// can look like damage, so a running member must try again.
-    pub fn check_wal(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_wal(&self) -> Result<(), Refusal> {
         match OwnLog::read(&**self.disk, self.options)? {
             Some(log) if !log.is_torn => Ok(()),
             Some(_) | None => Err(Refusal::because(Objection::WalDamaged)),

@@ -15,7 +15,7 @@ const LAG_SECONDS: f64 = 40.0;
 
 const STATUS: &str = "etcdctl backup status --cluster";
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "backup-failing",
         title: "a member reports a backup error",

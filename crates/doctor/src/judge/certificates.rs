@@ -31,7 +31,7 @@ const RENEW: &str =
 /// The codes of the problems that a bad server or peer certificate can cause.
 const BREAKS_MEMBER: &[&str] = &["member-down", "no-answer", "member-unreached", "never-started"];
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "clocks-differ",
         title: "the machines' clocks are out of sync (clock skew)",

@@ -23,7 +23,7 @@ const DESCRIPTORS: f64 = 0.8;
 /// A finding is reported if at least this many leases expire around a leader change.
 const EXPIRED: f64 = 10.0;
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "huge-ranges",
         title: "Range requests are very large or slow",

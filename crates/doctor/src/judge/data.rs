@@ -18,7 +18,7 @@ const FAILED_SNAPSHOTS: f64 = 3.0;
 /// A member is reported once it has repaired itself this often. A single repair may be due to a power cut.
 const MANY_REPAIRS: u64 = 2;
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "member-damaged",
         title: "a running member has found damage in its files",

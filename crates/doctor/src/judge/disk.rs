@@ -40,7 +40,7 @@ const MIN_FREE: u64 = 256 << 20;
 const SLOW: &[&str] =
     &["late-heartbeats", "leader-changes", "apply-lag", "slow-calls", "lost-messages", "follower-behind"];
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "disk-full",
         title: "a member's disk is full or nearly full",

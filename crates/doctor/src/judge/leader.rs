@@ -15,7 +15,7 @@ const CHANGES_NOW: f64 = 2.0;
 /// The threshold for late heartbeats per minute. A single one is harmless.
 const LATE_HEARTBEATS: f64 = 3.0;
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "no-leader",
         title: "the cluster has no leader (quorum is lost)",

@@ -12,7 +12,7 @@ use crate::observed::{Member, Observed};
 /// A learner can be promoted once it has applied this fraction of the leader's Raft log.
 const CAUGHT_UP: f64 = 0.9;
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "member-down",
         title: "a member is down",

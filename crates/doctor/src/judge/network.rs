@@ -17,7 +17,7 @@ const MIN_ROUND_TRIPS: f64 = 3.0;
 /// A finding is reported from this many failed sends to one peer between the two metrics samples.
 const LOST_MESSAGES: f64 = 10.0;
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "member-unreached",
         title: "a running member is unreachable for other members (network partition)",

@@ -11,7 +11,7 @@ use crate::observed::{Endpoint, Member, Observed, is_refusal, same_address, with
 
 pub(crate) const NO_LOGIN: &str = "cannot check a password without a quorum";
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "wrong-scheme",
         title: "the endpoint uses http but the port serves https, or the reverse",

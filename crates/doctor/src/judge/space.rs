@@ -36,7 +36,7 @@ const HOT_PART: f64 = 0.2;
 /// The default of `--quota-backend-bytes`.
 pub(crate) const DEFAULT_QUOTA: u64 = 2 << 30;
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "large-keys",
         title: "a key is very large, or a prefix has very many keys",

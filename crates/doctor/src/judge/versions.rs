@@ -15,7 +15,7 @@ const REPAIRED: (u32, u32, u32) = (3, 5, 26);
 /// The ignored setting that a member reports if its stored peer URLs differ from the advertised ones.
 const PEER_URLS: &str = "initial-advertise-peer-urls";
 
-pub static CAUSES: &[Cause] = &[
+pub(crate) static CAUSES: &[Cause] = &[
     Cause {
         code: "upgrade-blocked",
         title: "an upgrade would fail",

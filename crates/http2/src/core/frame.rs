@@ -16,14 +16,14 @@ pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 pub const DEFAULT_FRAME_BYTES: u32 = 16_384;
 pub const MAX_WINDOW_BYTES: i64 = (1 << 31) - 1;
-pub const MAX_STREAM_ID: u32 = (1 << 31) - 1;
+pub(crate) const MAX_STREAM_ID: u32 = (1 << 31) - 1;
 
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
 pub const PRIORITY: u8 = 2;
 pub const RST_STREAM: u8 = 3;
 pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
+pub(crate) const PUSH_PROMISE: u8 = 5;
 pub const PING: u8 = 6;
 pub const GOAWAY: u8 = 7;
 pub const WINDOW_UPDATE: u8 = 8;
@@ -40,7 +40,7 @@ pub const ENABLE_PUSH: u16 = 2;
 pub const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub const INITIAL_WINDOW_SIZE: u16 = 4;
 pub const MAX_FRAME_SIZE: u16 = 5;
-pub const MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// The nine-byte header that precedes a frame's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -467,7 +467,7 @@ impl Core {
     /// Registers the waker of the task that does the connection's socket I/O. The task calls this at the start of each
     /// round of writing and reading (a turn). Until [`Core::end_turn`], new work does not wake the task, because the
     /// task is running and will see that work anyway.
-    pub fn begin_turn(&mut self, cx: &Context<'_>) {
+    pub(crate) fn begin_turn(&mut self, cx: &Context<'_>) {
         self.woken = true;
         register(&mut self.task, cx);
     }
@@ -529,7 +529,7 @@ impl Core {
     }
 
     /// Returns whether the peer has ended its side of the stream.
-    pub fn is_received(&self, key: Key) -> bool {
+    pub(crate) fn is_received(&self, key: Key) -> bool {
         self.streams[key].receive_ended
     }
 

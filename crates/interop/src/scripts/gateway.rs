@@ -77,7 +77,7 @@ fn blur(value: &mut Value) {
 
 impl Script {
     /// Sends a request with a body, without recording.
-    pub async fn json_quiet(
+    pub(crate) async fn json_quiet(
         &self,
         verb: &str,
         path: &str,

@@ -56,7 +56,7 @@ pub fn put_op(key: &str, value: &str) -> RequestOp {
 }
 
 /// Builds a range operation for a transaction.
-pub fn range_op(request: RangeRequest) -> RequestOp {
+pub(crate) fn range_op(request: RangeRequest) -> RequestOp {
     RequestOp { request: Some(Request::RequestRange(request)) }
 }
 
@@ -71,7 +71,7 @@ pub fn txn_op(request: TxnRequest) -> RequestOp {
 }
 
 /// The range end that selects all keys from the start key onwards.
-pub const FROM_KEY: &str = "\0";
+pub(crate) const FROM_KEY: &str = "\0";
 
 impl Script {
     /// Sends a put, and records the response.

@@ -56,7 +56,7 @@ impl Stamp {
 
     /// Returns a copy with the record length set to `len`. The length always fits in 32 bits, because the backend
     /// stores no record above 2 GiB.
-    pub fn with_record_len(self, len: usize) -> Self {
+    pub(crate) fn with_record_len(self, len: usize) -> Self {
         Self { record_len: u32::try_from(len).unwrap_or(u32::MAX), ..self }
     }
 
@@ -69,7 +69,7 @@ impl Stamp {
         Revision::new(self.main, i64::from(self.packed >> FLAG_BITS))
     }
 
-    pub fn is_tombstone(self) -> bool {
+    pub(crate) fn is_tombstone(self) -> bool {
         self.packed & TOMBSTONE != 0
     }
 

@@ -192,7 +192,7 @@ async fn leave(fatal: Fatal) {
 /// Implements `--initial-election-tick-advance`, which shortens the first election timeout after a start. Once the
 /// member is connected to more than one peer, it advances its election timer by the election timeout minus two ticks.
 /// If the cluster already has a leader, two ticks are enough for its heartbeat to arrive and prevent an election.
-pub async fn advance_first_election(node: Node, wanted: bool, election_ticks: u32) {
+pub(crate) async fn advance_first_election(node: Node, wanted: bool, election_ticks: u32) {
     let ticks: Field<'static> = ("election-ticks", election_ticks.into());
     if node.shared().cluster().members().len() <= 1 {
         // A single-member cluster has no timeout to shorten, because its member campaigns immediately.

@@ -42,7 +42,7 @@ const LOWEST: Version = Version::new(3, 0, 0);
 
 /// On the leader, raises the cluster version to the highest one that all members support, or lowers it for a downgrade
 /// job.
-pub async fn settle_cluster_version(node: Rc<Node>, settling: Rc<tokio::sync::Semaphore>) {
+pub(crate) async fn settle_cluster_version(node: Rc<Node>, settling: Rc<tokio::sync::Semaphore>) {
     // Skip this check if the previous one is still running, which happens when a member is slow to report its
     // version.
     let Ok(_permit) = settling.try_acquire() else { return };
@@ -126,7 +126,7 @@ async fn server_versions(node: &Node, client: &Client) -> Vec<(MemberId, Option<
 }
 
 /// Logs that the cluster version was set.
-pub fn log_cluster_version(node: &Node, previous: Option<Version>, current: Version) {
+pub(crate) fn log_cluster_version(node: &Node, previous: Option<Version>, current: Version) {
     let (cluster, member) = (node.cluster_id(), node.id());
     match previous {
         None => log::info!("set initial cluster version",
@@ -141,7 +141,7 @@ pub fn log_cluster_version(node: &Node, previous: Option<Version>, current: Vers
 
 /// Moves the storage version up or down to the cluster version. It never exceeds the storage version of the emulated
 /// release. Does nothing while another migration is running.
-pub fn follow_cluster_version(node: &Rc<Node>, moving: &Arc<tokio::sync::Semaphore>) {
+pub(crate) fn follow_cluster_version(node: &Rc<Node>, moving: &Arc<tokio::sync::Semaphore>) {
     let Some(cluster) = node.shared().cluster().version() else { return };
     let Some(target) = due_storage_version(node.backend(), node.compat(), cluster) else { return };
     let Ok(permit) = moving.clone().try_acquire_owned() else { return };
@@ -208,7 +208,7 @@ pub fn migrate(backend: &Backend, compat: CompatVersion, target: Version) -> Res
 }
 
 /// On the leader, ends a downgrade job once all servers run its target version.
-pub async fn watch_downgrade(node: Node, period: Duration) {
+pub(crate) async fn watch_downgrade(node: Node, period: Duration) {
     loop {
         tokio::time::sleep(period).await;
         if !node.progress().is_leader() || !node.shared().cluster().downgrade().enabled {

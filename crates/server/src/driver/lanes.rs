@@ -49,7 +49,8 @@ use super::progress::Progress;
 use super::{Common, Input};
 use crate::lane_index;
 
-pub use crate::lane_index::{LANE_COUNT, current};
+pub use crate::lane_index::{current};
+pub(crate) use crate::lane_index::{LANE_COUNT};
 
 /// The maximum total payload size of one worker thread's unanswered proposals. This bounds the memory that proposals
 /// use in all queues.
@@ -284,7 +285,7 @@ pub fn next_id() -> RequestId {
 ///
 /// # Panics
 /// If the thread serves no lane.
-pub fn build_payload(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+pub(crate) fn build_payload(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     LANE.with(|lane| {
         let mut arena = lane.get().expect("called on a worker thread").arena.borrow_mut();
         let payload = arena.build(len, write);

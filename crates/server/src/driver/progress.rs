@@ -86,12 +86,12 @@ impl Progress {
     }
 
     /// Suspends this member's data consistency checks until `time`, because another member runs them.
-    pub fn suspend_checks_until(&self, time: Instant) {
+    pub(crate) fn suspend_checks_until(&self, time: Instant) {
         *self.checks_suspended_until.lock() = Some(time);
     }
 
     /// Returns whether this member may run the data consistency check.
-    pub fn may_check(&self) -> bool {
+    pub(crate) fn may_check(&self) -> bool {
         self.checks_suspended_until.lock().is_none_or(|until| until < Instant::now())
     }
 
@@ -116,7 +116,7 @@ impl Progress {
     }
 
     /// Records a change of leadership. Called by the Raft thread.
-    pub fn set_leadership(&self, leadership: Leadership) {
+    pub(crate) fn set_leadership(&self, leadership: Leadership) {
         self.status.follow(leadership);
         self.history.lock().follow(leadership, Instant::now());
 
@@ -167,7 +167,7 @@ impl Progress {
     }
 
     /// Returns whether a new leader was elected less than `election` after a request began at `start`.
-    pub fn leader_failed_after(&self, start: Instant, election: Duration) -> bool {
+    pub(crate) fn leader_failed_after(&self, start: Instant, election: Duration) -> bool {
         self.history.lock().elected_within(start, election)
     }
 
@@ -198,7 +198,7 @@ impl Progress {
     }
 
     /// Returns the number of leader changes that this member has seen.
-    pub fn leader_changes(&self) -> u64 {
+    pub(crate) fn leader_changes(&self) -> u64 {
         self.raft.leader_changes.load(Relaxed)
     }
 }

@@ -88,7 +88,7 @@ thread_local! {
 ///
 /// # Panics
 /// If called outside a `LocalSet`.
-pub async fn share_turn<A>(ask: impl FnOnce() -> A + 'static) -> Result<(), Unconfirmed>
+pub(crate) async fn share_turn<A>(ask: impl FnOnce() -> A + 'static) -> Result<(), Unconfirmed>
 where
     A: Future<Output = Result<(), Unconfirmed>>,
 {
@@ -243,7 +243,7 @@ impl Reads {
 
     /// Detects a slow ReadIndex request. If the request in progress was already unanswered at the previous call,
     /// counts it as slow and returns its context. Call this once per retry interval.
-    pub fn count_slow(&self) -> Option<u64> {
+    pub(crate) fn count_slow(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let waits = state.round.as_ref().map(|(context, _)| *context);
         let slow = waits.filter(|_| waits == state.waited);

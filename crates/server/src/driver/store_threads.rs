@@ -180,7 +180,7 @@ impl BackendSignal {
     }
 
     /// Asks for a commit without waiting for it.
-    pub fn commit_now(&self) {
+    pub(crate) fn commit_now(&self) {
         self.state.wanted.lock().commit_now = true;
         self.state.changed.notify_all();
     }

@@ -32,7 +32,7 @@ use crate::log;
 pub use shares::Shares;
 
 /// Buffers are never sized for less memory than this, because they could then not hold a few requests of ordinary size.
-pub const MIN_LIMIT_BYTES: u64 = 64 << 20;
+pub(crate) const MIN_LIMIT_BYTES: u64 = 64 << 20;
 
 const FLAG: &str = "--memory-limit";
 const VARIABLE: &str = "GOMEMLIMIT";

@@ -105,7 +105,7 @@ impl Metrics {
 
     /// Updates `os_fd_used` and `os_fd_limit`, which etcd does at startup and every 10 minutes. Returns both values if
     /// at least 80 % of the descriptors are in use.
-    pub fn refresh_descriptors(&self) -> Option<(u64, u64)> {
+    pub(crate) fn refresh_descriptors(&self) -> Option<(u64, u64)> {
         let (used, limit) = (process::open_descriptors()?, process::descriptor_limit()?);
         self.fd_used.set_count(used);
         self.fd_limit.set_count(limit);
@@ -113,7 +113,7 @@ impl Metrics {
     }
 
     /// Records a change of leadership.
-    pub fn leader_changed(&self, has_leader: bool, is_leader: bool, other_than_before: bool) {
+    pub(crate) fn leader_changed(&self, has_leader: bool, is_leader: bool, other_than_before: bool) {
         self.has_leader.set(i64::from(has_leader));
         self.is_leader.set(i64::from(is_leader));
         if has_leader && other_than_before {
@@ -122,17 +122,17 @@ impl Metrics {
     }
 
     /// Records the duration of a WAL fsync.
-    pub fn wal_fsync(&self, took: Duration) {
+    pub(crate) fn wal_fsync(&self, took: Duration) {
         self.wal_fsync_duration.observe(took);
     }
 
     /// Records the size of a WAL write.
-    pub fn wal_written(&self, bytes: u64) {
+    pub(crate) fn wal_written(&self, bytes: u64) {
         self.wal_write_bytes.add(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
     /// Records the duration of a non-empty backend commit and of its phases.
-    pub fn backend_commit(&self, took: Duration, parts: &bolt::CommitStats) {
+    pub(crate) fn backend_commit(&self, took: Duration, parts: &bolt::CommitStats) {
         self.backend_commit_duration.observe(took);
         self.commit_rebalance_duration.observe(parts.rebalance);
         self.commit_spill_duration.observe(parts.spill);
@@ -140,7 +140,7 @@ impl Metrics {
     }
 
     /// Records a batch of watch responses that were sent together.
-    pub fn watch_sent(&self, sent: &WatchSent, took: Duration) {
+    pub(crate) fn watch_sent(&self, sent: &WatchSent, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         if sent.batches > 0 {
             self.watch_events_duration.observe_many(nanos, sent.batches);
@@ -166,7 +166,7 @@ impl Metrics {
     }
 
     /// Records the time to encode and save a snapshot file.
-    pub fn snapshot_saved(&self, encoded: Duration, total: Duration) {
+    pub(crate) fn snapshot_saved(&self, encoded: Duration, total: Duration) {
         self.snap_marshalling_duration.observe(encoded);
         self.snap_fsync_duration.observe(total.saturating_sub(encoded));
         self.snap_save_duration.observe(total);
@@ -183,22 +183,22 @@ impl Metrics {
     }
 
     /// Adjusts the number of pending proposals by `change`.
-    pub fn proposal_pending(&self, change: i64) {
+    pub(crate) fn proposal_pending(&self, change: i64) {
         self.proposals_pending.add(change);
     }
 
     /// Counts a proposal that ended without a result.
-    pub fn proposal_failed(&self) {
+    pub(crate) fn proposal_failed(&self) {
         self.proposals_failed.inc();
     }
 
     /// Counts a failed read index request.
-    pub fn read_index_failed(&self) {
+    pub(crate) fn read_index_failed(&self) {
         self.read_indexes_failed.inc();
     }
 
     /// Counts an expired lease that this leader revoked.
-    pub fn lease_expired(&self) {
+    pub(crate) fn lease_expired(&self) {
         self.leases_expired.inc();
     }
 

@@ -25,7 +25,7 @@ impl Node {
     ///
     /// # Errors
     /// No leader answered in time.
-    pub async fn renew_anywhere(&self, id: LeaseId) -> Result<i64, Error> {
+    pub(crate) async fn renew_anywhere(&self, id: LeaseId) -> Result<i64, Error> {
         let forward = |urls: Vec<String>, timeout| async move {
             match self.parts().client.renew_lease(&urls, id, timeout).await {
                 Err(LeaseError::NotFound) => Ok(0),
@@ -94,7 +94,7 @@ impl Node {
     ///
     /// # Errors
     /// The lease has expired but was not revoked in time, or this member's leadership was not confirmed in time.
-    pub async fn renew_as_leader(&self, id: LeaseId) -> Result<Option<i64>, Error> {
+    pub(crate) async fn renew_as_leader(&self, id: LeaseId) -> Result<Option<i64>, Error> {
         match self.run_renewal(id).await {
             Ok(Outcome::Renewed { ttl_seconds }) => {
                 self.metrics().lease_renewed.inc();
@@ -158,7 +158,7 @@ impl Node {
     ///
     /// # Errors
     /// No leader answered in time.
-    pub async fn lease_times_anywhere(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
+    pub(crate) async fn lease_times_anywhere(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
         let serve = || async move { self.lease_times_as_leader(id, keys).await.map(Some) };
         let forward = |urls: Vec<String>, timeout| async move {
             match self.parts().client.lease_times(&urls, id, keys, timeout).await {
@@ -176,7 +176,7 @@ impl Node {
     ///
     /// # Errors
     /// This member's leadership was not confirmed in time.
-    pub async fn lease_times_as_leader(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
+    pub(crate) async fn lease_times_as_leader(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
         self.read_index().await?;
         let lessor = self.shared().lessor.lock();
         let Some(times) = lessor.time_to_live(id, self.clock().now()) else { return Ok(None) };

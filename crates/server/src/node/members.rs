@@ -135,7 +135,7 @@ impl Node {
     ///
     /// # Errors
     /// This member is not the leader, or the learner cannot be promoted.
-    pub async fn promote_as_leader(&self, id: MemberId) -> Result<(), Error> {
+    pub(crate) async fn promote_as_leader(&self, id: MemberId) -> Result<(), Error> {
         let promoted = self.try_to_promote(id).await;
         match &promoted {
             Ok(()) => self.metrics().learner_promote_successes.inc(),
@@ -225,7 +225,7 @@ impl Node {
     ///
     /// # Errors
     /// The transfer timed out.
-    pub async fn transfer_leadership_to(&self, to: MemberId) -> Result<(), Error> {
+    pub(crate) async fn transfer_leadership_to(&self, to: MemberId) -> Result<(), Error> {
         log::info!("leadership transfer starting", "local-member-id" => self.id(),
             "current-leader-member-id" => self.progress().leader(), "transferee-member-id" => to);
         self.parts().common.to_raft.send(Input::TransferLeader(to)).map_err(|_| Error::Stopped)?;
@@ -244,7 +244,7 @@ impl Node {
 
     /// Before a shutdown, transfers leadership to the best successor that is connected. This saves the cluster an
     /// election timeout.
-    pub async fn transfer_leadership_before_stop(&self) {
+    pub(crate) async fn transfer_leadership_before_stop(&self) {
         let fields = [
             ("local-member-id", self.id().into()),
             ("current-leader-member-id", self.progress().leader().into()),

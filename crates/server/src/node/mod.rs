@@ -597,7 +597,7 @@ impl Node {
     }
 
     /// Waits until the physical compaction up to `revision` is finished and committed.
-    pub async fn compaction_done(&self, revision: i64) -> Result<(), Error> {
+    pub(crate) async fn compaction_done(&self, revision: i64) -> Result<(), Error> {
         let mut compacted = self.inner.compacted.clone();
         let mut abandoned = self.progress().health.abandoned_compaction.subscribe();
         tokio::select! {

@@ -35,12 +35,8 @@ const MODULES: &[&str] = &[
 
 /// The names that the crate's root re-exports from a module, with that module.
 const ALIASES: &[(&str, &str)] = &[
-    ("Fatal", "driver"),
     ("abort_on_panic", "panics"),
     ("compactor", "background"),
-    ("discovery", "joining"),
-    ("lanes", "driver"),
-    ("mailbox", "driver"),
     ("reads", "driver"),
     ("restored", "joining"),
     ("space", "background"),

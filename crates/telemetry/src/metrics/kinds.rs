@@ -88,17 +88,17 @@ pub static ROUND_TRIP: Bounds = Bounds { raw: &doubling::<16>(100_000), scale: N
 /// Buckets for snapshot transfers, doubling from 0.1 s to 51.2 s.
 pub static TRANSFER: Bounds = Bounds { raw: &doubling::<10>(100_000_000), scale: NANOS };
 /// Buckets for defragmentation, doubling from 0.1 s to 409.6 s.
-pub static DEFRAG: Bounds = Bounds { raw: &doubling::<13>(100_000_000), scale: NANOS };
+pub(crate) static DEFRAG: Bounds = Bounds { raw: &doubling::<13>(100_000_000), scale: NANOS };
 /// Buckets for streaming the database, doubling from 10 ms to 655.36 s.
 pub static SNAPSHOT: Bounds = Bounds { raw: &doubling::<17>(10_000_000), scale: NANOS };
 /// Buckets for hashing the database, doubling from 10 ms to 163.84 s.
 pub static HASH: Bounds = Bounds { raw: &doubling::<15>(10_000_000), scale: NANOS };
 /// Buckets for one step of a compaction, doubling from 1 ms to 4096 ms. Exported in milliseconds.
-pub static COMPACTION_PAUSE: Bounds = Bounds { raw: &doubling::<13>(1_000_000), scale: 1e6 };
+pub(crate) static COMPACTION_PAUSE: Bounds = Bounds { raw: &doubling::<13>(1_000_000), scale: 1e6 };
 /// Buckets for a whole compaction, doubling from 100 ms to 819200 ms. Exported in milliseconds.
-pub static COMPACTION_TOTAL: Bounds = Bounds { raw: &doubling::<14>(100_000_000), scale: 1e6 };
+pub(crate) static COMPACTION_TOTAL: Bounds = Bounds { raw: &doubling::<14>(100_000_000), scale: 1e6 };
 /// Buckets for compacting the index, doubling from 0.5 ms to 4096 ms. Exported in milliseconds.
-pub static INDEX_PAUSE: Bounds = Bounds { raw: &doubling::<14>(500_000), scale: 1e6 };
+pub(crate) static INDEX_PAUSE: Bounds = Bounds { raw: &doubling::<14>(500_000), scale: 1e6 };
 /// Buckets for lease TTLs, doubling from 1 s to 8388608 s. The raw unit is seconds.
 pub static TTL: Bounds = Bounds { raw: &doubling::<24>(1), scale: 1.0 };
 /// Buckets for gRPC call latencies, from 5 ms to 10 s.

@@ -13,9 +13,9 @@ pub use env::platform::REGISTERS;
 #[cfg(target_arch = "x86_64")]
 pub const STACK_POINTER: usize = 7;
 #[cfg(target_arch = "aarch64")]
-pub const STACK_POINTER: usize = 31;
+pub(crate) const STACK_POINTER: usize = 31;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-pub const STACK_POINTER: usize = 0;
+pub(crate) const STACK_POINTER: usize = 0;
 
 /// The maximum number of frames. Deeper stacks are truncated.
 const MAX_FRAMES: usize = 256;

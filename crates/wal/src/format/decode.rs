@@ -263,7 +263,7 @@ pub fn decode_metadata(message: &[u8]) -> Result<Metadata, DecodeError> {
 }
 
 /// Decodes a `raftpb.Snapshot`.
-pub fn decode_raft_snapshot(message: &[u8]) -> Result<Snapshot, DecodeError> {
+pub(crate) fn decode_raft_snapshot(message: &[u8]) -> Result<Snapshot, DecodeError> {
     let mut snapshot = Snapshot::default();
     each_field(message, |field, value| {
         match field {
@@ -294,7 +294,7 @@ fn decode_snapshot_metadata(message: &[u8]) -> Result<(ConfState, LogPosition), 
 }
 
 /// Decodes a `snappb.Snapshot` into its checksum and the encoded `raftpb.Snapshot`. Does not verify the checksum.
-pub fn decode_snapshot_envelope(message: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
+pub(crate) fn decode_snapshot_envelope(message: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
     let (mut crc, mut data) = (0, &[][..]);
     each_field(message, |field, value| {
         match field {

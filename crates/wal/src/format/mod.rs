@@ -29,10 +29,8 @@ mod decode;
 mod encode;
 mod scan;
 
-pub use decode::{
-    DecodeError, decode_entry, decode_hard_state, decode_metadata, decode_raft_snapshot, decode_record,
-    decode_snapshot_envelope, decode_wal_snapshot, entry_index,
-};
+pub use decode::{DecodeError, decode_entry, decode_hard_state, decode_metadata, decode_record, decode_wal_snapshot, entry_index};
+pub(crate) use decode::{decode_raft_snapshot, decode_snapshot_envelope};
 pub use encode::{
     Encoder, encode_conf_state, encode_entry, encode_hard_state, encode_metadata, encode_raft_snapshot,
     encode_snapshot_envelope, encode_wal_snapshot,
@@ -46,7 +44,7 @@ use types::raft::ConfState;
 /// The size of a frame's length field.
 pub const FRAME_HEADER_LEN: usize = 8;
 /// The sector size, which is the granularity at which a write can be torn.
-pub const SECTOR_LEN: u64 = 512;
+pub(crate) const SECTOR_LEN: u64 = 512;
 
 /// Type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

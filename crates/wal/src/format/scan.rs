@@ -252,7 +252,7 @@ impl<S: Source> Scan<S> {
 
     /// Returns whether the 64 KiB after the last record contain non-zero bytes. This happens if the first sector of a
     /// write was lost but later sectors were not.
-    pub fn has_residue(&mut self) -> io::Result<bool> {
+    pub(crate) fn has_residue(&mut self) -> io::Result<bool> {
         let wanted = self.source_len.saturating_sub(self.offset).min(64 << 10) as usize;
         self.fill(wanted)?;
         let start = (self.offset - self.buffer_offset) as usize;
