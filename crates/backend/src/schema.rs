@@ -161,7 +161,8 @@ pub fn member_key(id: MemberId) -> Bytes {
 }
 
 /// Returns the key of an alarm, which is an encoded `AlarmMember`. `kind` is the protobuf number of the alarm type.
-pub(crate) fn alarm_key(member: MemberId, kind: i32) -> Bytes {
+#[cfg(test)]
+fn alarm_key(member: MemberId, kind: i32) -> Bytes {
     let mut key = Vec::with_capacity(14);
     for (tag, number) in [(0x08, member.0), (0x10, kind as i64 as u64)] {
         if number != 0 {

@@ -126,22 +126,6 @@ async fn merge_all(
     Ok(damaged)
 }
 
-/// Runs the merges that are due, and returns the resulting catalog. If `policy` keeps everything, the bucket's
-/// lifecycle rules may delete objects by age, so every hour is merged into a level-2 object.
-///
-/// # Errors
-/// A request to the object storage failed. The next call does the remaining work.
-pub(crate) async fn merge_due(store: &Store, policy: &Policy, now: Moment) -> Result<Catalog, StoreError> {
-    run_merges(store, |catalog| catalog.merges_for(now, policy.window.is_none())).await
-}
-
-async fn run_merges(store: &Store, find: impl Fn(&Catalog) -> Vec<Merge>) -> Result<Catalog, StoreError> {
-    store.remove_unfinished().await;
-    let mut catalog = store.catalog().await?;
-    merge_all(store, &mut catalog, find).await?;
-    Ok(catalog)
-}
-
 /// Deletes expired objects, and log objects that an intact merged object has replaced. It deletes the oldest first, and
 /// returns the names.
 ///
@@ -373,7 +357,7 @@ mod tests {
             let name = Name::Mark(MarkName::new(&format!("day-{day}")).unwrap());
             store.put(&name, records::write(&mark)).await.unwrap();
         }
-        let mut left = merge_due(&store, &policy, time(9)).await.unwrap();
+        let mut left = store.catalog().await.unwrap();
         let gone = delete(&store, &left, &policy, time(9)).await.unwrap();
         left.forget_all(&gone);
         let named = |catalog: &Catalog| catalog.marks.iter().map(ToString::to_string).collect::<Vec<_>>();

@@ -33,7 +33,6 @@ mod meta;
 mod page;
 
 pub use checksum::{CHECKSUM_BYTES, Checksum, Link, SEALED_META_BYTES, Seal};
-pub(crate) use checksum::{SEAL_VERSION};
 pub(crate) use checksum::{Table, table_entry_at};
 pub use meta::{FREELIST_NOT_PERSISTED, META_BYTES, Meta, MetaError, VERSION};
 pub(crate) use page::{Bounds, leading_number, write_branch_element, write_leaf_element};

@@ -62,6 +62,4 @@ pub use read::{Bucket, Iter, ReadTx};
 pub use recovery::stored_states;
 pub use scrub::Scrub;
 pub use sweep::Sweep;
-pub(crate) use verified::{MAX_DAMAGED_PAGES};
 pub use write::{BucketMut, Visit, WriteTx};
-pub(crate) use write::{DEFAULT_FILL_PERCENT};

@@ -108,7 +108,8 @@ impl Resolver {
 
     /// Sets the search domains, which are appended to names that are not fully qualified.
     #[must_use]
-    pub(crate) fn with_search(mut self, domains: &[&str]) -> Self {
+    #[cfg(test)]
+    fn with_search(mut self, domains: &[&str]) -> Self {
         self.settings.search = domains.iter().map(|domain| (*domain).to_owned()).collect();
         self
     }

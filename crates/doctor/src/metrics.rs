@@ -241,18 +241,9 @@ impl Samples {
         grown.filter(|(_, grown)| *grown > 0.0).collect()
     }
 
-    /// Returns a percentile of a histogram. It is computed from the observations between the two samples if there are
-    /// enough, and otherwise from all observations since the member started. Returns `None` if those are also too few.
-    pub(crate) fn percentile(&self, name: &str, part: f64) -> Option<f64> {
-        self.percentile_of(name, ("", ""), part, MIN_OBSERVATIONS)
-    }
-
-    /// Like [`Self::percentile`], but only for the series with this label, and with at least `fewest` observations.
-    pub(crate) fn percentile_of(&self, name: &str, label: (&str, &str), part: f64, fewest: f64) -> Option<f64> {
-        self.latency_of(name, label, part, fewest).map(|figure| figure.seconds)
-    }
-
-    /// Returns a [percentile](Self::percentile) together with the period that it covers.
+    /// Returns a percentile of a histogram, and the period that it covers. It is computed from the observations between
+    /// the two samples if there are enough, and otherwise from all observations since the member started. Returns `None`
+    /// if those are also too few.
     pub(crate) fn latency(&self, name: &str, part: f64) -> Option<Latency> {
         self.latency_of(name, ("", ""), part, MIN_OBSERVATIONS)
     }

@@ -70,11 +70,6 @@ impl Body {
     pub fn take_trailers(&mut self) -> Option<Rc<Head>> {
         self.0.core.borrow_mut().take_trailers(self.0.key)
     }
-
-    /// Returns whether the peer has ended its side of the stream.
-    pub(crate) fn is_received(&self) -> bool {
-        self.0.core.borrow().is_received(self.0.key)
-    }
 }
 
 impl Drop for Body {

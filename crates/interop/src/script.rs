@@ -293,7 +293,11 @@ impl Script {
     }
 
     /// Receives one watch response and records it.
-    pub(crate) async fn watch_response(&mut self, name: &str, watching: &mut Watching) -> Option<WatchResponse> {
+    pub(crate) async fn watch_response(
+        &mut self,
+        name: &str,
+        watching: &mut Watching,
+    ) -> Option<WatchResponse> {
         let response = watching.next().await;
         match &response {
             Ok(Some(response)) => self.note(name, &format!("{response:#?}")),

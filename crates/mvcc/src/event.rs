@@ -41,7 +41,6 @@ pub struct Event {
     /// The revision of the key's record before this transaction, if it is known without the index.
     pub(crate) previous: Option<Revision>,
     wire: OnceLock<Bytes>,
-    wire_with_previous: OnceLock<Bytes>,
 }
 
 impl Event {
@@ -64,18 +63,7 @@ impl Event {
     }
 
     fn new(kind: EventKind, revision: Revision, key: Bytes, record: Bytes, created: bool) -> Self {
-        let (wire, wire_with_previous) = (OnceLock::new(), OnceLock::new());
-        Self {
-            kind,
-            revision,
-            key,
-            record,
-            created,
-            previous_len: 0,
-            previous: None,
-            wire,
-            wire_with_previous,
-        }
+        Self { kind, revision, key, record, created, previous_len: 0, previous: None, wire: OnceLock::new() }
     }
 
     /// Records the length and the revision of the key's previous record.
@@ -90,15 +78,14 @@ impl Event {
         self.wire.get_or_init(|| self.encode(None))
     }
 
-    /// Returns the encoded `mvccpb.Event` with `prev_kv`. The result is cached.
+    /// Returns the encoded `mvccpb.Event` with `prev_kv`. Tests compare the encoding of watch batches with it.
     ///
     /// `previous` must return the key's raw record at `revision.main - 1`, if there is one. It is not called if the
     /// event created the key.
-    pub(crate) fn wire_with_previous(&self, previous: impl FnOnce() -> Option<Bytes>) -> &Bytes {
-        self.wire_with_previous.get_or_init(|| match self.created {
-            true => self.wire().clone(),
-            false => previous().map_or_else(|| self.wire().clone(), |previous| self.encode(Some(&previous))),
-        })
+    #[cfg(test)]
+    pub(crate) fn wire_with_previous(&self, previous: impl FnOnce() -> Option<Bytes>) -> Bytes {
+        let previous = if self.created { None } else { previous() };
+        self.encode(previous.as_deref())
     }
 
     fn encode(&self, previous: Option<&[u8]>) -> Bytes {
@@ -141,7 +128,7 @@ mod tests {
         );
 
         let delete = Event::delete(Revision::new(9, 0), "k".into());
-        let decoded = mvccpb::Event::decode(delete.wire_with_previous(|| Some(record)).clone()).unwrap();
+        let decoded = mvccpb::Event::decode(delete.wire_with_previous(|| Some(record))).unwrap();
         assert_eq!(decoded.r#type(), mvccpb::event::EventType::Delete);
         let gone = mvccpb::KeyValue { key: "k".into(), mod_revision: 9, ..Default::default() };
         assert_eq!((decoded.kv, decoded.prev_kv), (Some(gone), Some(kv)));

@@ -1,6 +1,5 @@
 //! A trial on two snapshot files and a copy of the WAL.
 
-use std::io;
 use std::path::Path;
 
 use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
@@ -69,11 +68,6 @@ fn require_valid_hash(source: &Path, copy: &Path) -> Result<(), Error> {
         }
     };
     Err(Error::Failed(format!("{} {problem}", source.display())))
-}
-
-/// A snapshot ends with the SHA-256 checksum of the database.
-pub(crate) fn has_valid_hash(path: &Path) -> io::Result<bool> {
-    Ok(SnapshotFile::open(path)?.verify()? == Verdict::Valid)
 }
 
 pub(crate) fn load(settings: &Settings, source: &Path, name: &str) -> Result<Database, Error> {

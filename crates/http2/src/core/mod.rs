@@ -528,11 +528,6 @@ impl Core {
         self.streams[key].trailers.take()
     }
 
-    /// Returns whether the peer has ended its side of the stream.
-    pub(crate) fn is_received(&self, key: Key) -> bool {
-        self.streams[key].receive_ended
-    }
-
     /// Waits until the stream's send buffer has free space, and returns the number of free bytes.
     pub fn poll_room(&mut self, key: Key, cx: &Context<'_>) -> Poll<Result<usize, Broken>> {
         let limit = self.config.send_buffer_bytes;

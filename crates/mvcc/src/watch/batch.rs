@@ -211,8 +211,11 @@ mod tests {
                 assert_eq!(direct.encoded(), general.encoded());
 
                 let event = &events[0].events[0];
-                let wire =
-                    if prev_kv { event.wire_with_previous(|| Echo.record_at(b"k", 8)) } else { event.wire() };
+                let wire = if prev_kv {
+                    &event.wire_with_previous(|| Echo.record_at(b"k", 8))
+                } else {
+                    event.wire()
+                };
                 assert!(direct.encoded().ends_with(wire));
                 assert!(direct.encoded().len() <= size(&Echo, event, prev_kv));
                 assert_eq!((direct.len(), direct.entries().len()), (1, 1));

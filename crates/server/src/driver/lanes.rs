@@ -49,8 +49,8 @@ use super::progress::Progress;
 use super::{Common, Input};
 use crate::lane_index;
 
-pub use crate::lane_index::{current};
-pub(crate) use crate::lane_index::{LANE_COUNT};
+pub(crate) use crate::lane_index::LANE_COUNT;
+pub use crate::lane_index::current;
 
 /// The maximum total payload size of one worker thread's unanswered proposals. This bounds the memory that proposals
 /// use in all queues.

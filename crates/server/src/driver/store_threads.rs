@@ -205,15 +205,11 @@ impl BackendSignal {
         threads: &mut Threads,
     ) -> io::Result<()> {
         let (signal, metrics, fatal) = (self.clone(), common.metrics.clone(), common.fatal.clone());
-        threads.start("backend", move || signal.run_at(intervals, &metrics, &fatal), move || self.stop())
+        threads.start("backend", move || signal.run(intervals, &metrics, &fatal), move || self.stop())
     }
 
-    /// Commits every `interval`, and immediately on request. Runs until stopped.
-    pub fn run(&self, interval: Duration, metrics: &Metrics, fatal: &Fatal) {
-        self.run_at(CommitIntervals { interval, light_load_interval: interval }, metrics, fatal);
-    }
-
-    fn run_at(
+    /// Commits at these intervals, and immediately on request. Runs until stopped.
+    fn run(
         &self,
         CommitIntervals { interval, light_load_interval }: CommitIntervals,
         metrics: &Metrics,

@@ -112,15 +112,6 @@ impl Metrics {
         (used >= limit / 5 * 4).then_some((used, limit))
     }
 
-    /// Records a change of leadership.
-    pub(crate) fn leader_changed(&self, has_leader: bool, is_leader: bool, other_than_before: bool) {
-        self.has_leader.set(i64::from(has_leader));
-        self.is_leader.set(i64::from(is_leader));
-        if has_leader && other_than_before {
-            self.leader_changes_seen.inc();
-        }
-    }
-
     /// Records the duration of a WAL fsync.
     pub(crate) fn wal_fsync(&self, took: Duration) {
         self.wal_fsync_duration.observe(took);

@@ -158,7 +158,11 @@ impl Node {
     ///
     /// # Errors
     /// No leader answered in time.
-    pub(crate) async fn lease_times_anywhere(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
+    pub(crate) async fn lease_times_anywhere(
+        &self,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseTimes>, Error> {
         let serve = || async move { self.lease_times_as_leader(id, keys).await.map(Some) };
         let forward = |urls: Vec<String>, timeout| async move {
             match self.parts().client.lease_times(&urls, id, keys, timeout).await {
@@ -176,7 +180,11 @@ impl Node {
     ///
     /// # Errors
     /// This member's leadership was not confirmed in time.
-    pub(crate) async fn lease_times_as_leader(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
+    pub(crate) async fn lease_times_as_leader(
+        &self,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<Option<LeaseTimes>, Error> {
         self.read_index().await?;
         let lessor = self.shared().lessor.lock();
         let Some(times) = lessor.time_to_live(id, self.clock().now()) else { return Ok(None) };

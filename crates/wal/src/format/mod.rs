@@ -29,7 +29,10 @@ mod decode;
 mod encode;
 mod scan;
 
-pub use decode::{DecodeError, decode_entry, decode_hard_state, decode_metadata, decode_record, decode_wal_snapshot, entry_index};
+pub use decode::{
+    DecodeError, decode_entry, decode_hard_state, decode_metadata, decode_record, decode_wal_snapshot,
+    entry_index,
+};
 pub(crate) use decode::{decode_raft_snapshot, decode_snapshot_envelope};
 pub use encode::{
     Encoder, encode_conf_state, encode_entry, encode_hard_state, encode_metadata, encode_raft_snapshot,
