@@ -187,7 +187,7 @@ impl Edits {
             && self.oracles.iter().all(|oracle| oracle.has_quorum(&sim.flaws))
             && !self.needs_revert(&status)
             && !self.have_served_with_different_bad_settings()
-            && !self.have_proved_settings_failed(&status);
+            && !self.have_proved_settings_failed();
         self.turns_behind = if is_behind { self.turns_behind + 1 } else { 0 };
         if self.turns_behind > RECOVERY_TURNS {
             self.cluster.fail("a StatefulSet has a quorum, and the cluster does not regain one", &status);
@@ -223,15 +223,17 @@ impl Edits {
     }
 
     /// Returns whether a voter is down with settings that have outlasted a trial, and only the user can change that: they
-    /// are still the spec, or the status says that a trial holds the voter. How many pods have such settings when they
+    /// are still the spec, or another voter's trial holds the voter. How many pods have such settings when they
     /// fail depends only on the pace of the changes.
-    fn have_proved_settings_failed(&self, status: &Status) -> bool {
+    fn have_proved_settings_failed(&self) -> bool {
         let sim = &self.cluster.sim;
         let fails_late = |name: &str| match sim.stage(name) {
             Some(Stage::ServesFor(turns)) => turns == 0 || turns > TRIAL_TURNS.into(),
             _ => false,
         };
-        let needs_user = |name: &str| sim.settings_of(name) == Some(sim.template) || is_held(name, status);
+        let needs_user = |name: &str| {
+            sim.settings_of(name) == Some(sim.template) || self.cluster.invariants.is_held_by_trial(name)
+        };
 
         let mut down = self.voters.iter().filter(|name| sim.live(name).is_none());
         down.any(|name| sim.has_own_settings(name) && fails_late(name) && needs_user(name))
@@ -247,7 +249,8 @@ impl Edits {
     /// Without a quorum, the member on trial cannot become ready. Only the user can then release the other failing voters.
     fn release_held_voters(&mut self, status: &Status) {
         let sim = &mut self.cluster.sim;
-        let held = self.voters.iter().filter(|name| is_held(name, status));
+        let held =
+            self.voters.iter().filter(|name| status.says(&format!("{name} keeps its earlier settings")));
 
         if !sim.has_quorum() {
             sim.allowed_stops.extend(held.cloned());
@@ -290,8 +293,4 @@ impl Edits {
             }
         }
     }
-}
-
-fn is_held(name: &str, status: &Status) -> bool {
-    status.says(&format!("{name} keeps its earlier settings"))
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use operator::plan::{Change, Doing, Note, PodState, Run, Step, World};
+use operator::plan::{Change, Note, PodState, Run, Step, World};
 
 use super::sequence::{Status, TURN};
 use super::{Disk, Process, Sim, template_of, truth};
@@ -51,6 +51,11 @@ impl Invariants {
 
     pub(super) fn is_trying_settings(&self) -> bool {
         self.tried.is_some()
+    }
+
+    /// Returns whether another voter is trying new settings, so that this one keeps its own.
+    pub(super) fn is_held_by_trial(&self, name: &str) -> bool {
+        self.tried.as_ref().is_some_and(|tried| tried != name)
     }
 
     fn note_stop(&mut self, sim: &Sim, name: &String) {
@@ -102,14 +107,19 @@ impl Invariants {
         require(pods.all(|pod| !pod.uid.is_empty()), "a member was stopped, and cannot start again")
     }
 
-    /// Executes a step, and checks its effect.
-    pub(super) fn take(&mut self, sim: &mut Sim, step: &Step, doing: &Doing) -> Checked {
+    /// Executes a step, and checks its effect. The step and the simulated state select the checks, never the planner's words.
+    pub(super) fn take(&mut self, sim: &mut Sim, step: &Step) -> Checked {
         let (serving, had_data) = (sim.serving(), sim.has_current_data());
         let is_small = sim.size < 3 && serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
         // Clients do not use the pod that has bootstrapped the cluster.
         let is_unused = sim.pods.values().all(|pod| pod.run == Run::First && !pod.voter);
-        let is_hidden = sim.is_quorum_hidden()
-            && ["fencing", "restarting"].iter().any(|word| doing.text.starts_with(word));
+        let stopped = match step {
+            Step::DeletePod { name, .. } | Step::EvictPod { name, .. } => Some(name),
+            _ => None,
+        };
+        let restarted = stopped.filter(|name| sim.is_meant_to_run(name));
+        let is_fenced = stopped.is_some_and(|name| sim.fenced.contains(name));
+        let is_hidden = sim.is_quorum_hidden() && (restarted.is_some() || is_fenced);
 
         match step {
             Step::Note(Note::Epoch(epoch, _)) => {
@@ -122,7 +132,7 @@ impl Invariants {
                 check_switch(sim, self.tried.as_ref())?;
             }
             Step::DeletePod { name, .. } | Step::EvictPod { name, .. }
-                if doing.text.contains("restart") && !is_unused && sim.would_run(name) =>
+                if restarted.is_some() && !is_unused && sim.would_run(name) =>
             {
                 if self.last_restarted.as_ref() != Some(name) {
                     check_second_member(sim, name, self.tried.as_ref())?;
@@ -149,14 +159,13 @@ impl Invariants {
                 self.tried = self.chosen.take();
             }
             Step::Promote { id, .. } => check_promotion(sim, *id)?,
-            Step::ChangeMember { name, change: Change::Leave } if doing.text.contains("scale down") => {
+            Step::ChangeMember { name, change: Change::Leave } if sim.is_surplus_voter(name) => {
                 check_choice(sim, name)?;
                 check_placement(sim, name)?;
             }
             _ => {}
         }
-        if let Step::DeletePod { name, .. } | Step::EvictPod { name, .. } = step
-            && doing.text.contains("restart")
+        if let Some(name) = restarted
             && sim.pods.contains_key(name)
             && sim.current_voters().any(|voter| voter == name)
         {
@@ -164,13 +173,10 @@ impl Invariants {
         }
         sim.take(step);
 
-        let stopped = match step {
-            Step::Note(Note::Epoch(..)) | Step::ChangeMember { change: Change::Alone(..), .. } => {
-                return Ok(());
-            }
-            Step::DeletePod { name, .. } | Step::EvictPod { name, .. } => Some(name),
-            _ => None,
-        };
+        if matches!(step, Step::Note(Note::Epoch(..)) | Step::ChangeMember { change: Change::Alone(..), .. })
+        {
+            return Ok(());
+        }
         self.last_restarted = stopped.cloned().or(self.last_restarted.take());
         if stopped.is_some_and(|name| sim.allowed_stops.contains(name)) {
             return Ok(());
@@ -351,6 +357,33 @@ fn check_placement(sim: &Sim, removed: &str) -> Checked {
 }
 
 impl Sim {
+    /// Returns whether a member is expected back after a stop, which makes that stop a restart.
+    fn is_meant_to_run(&self, name: &String) -> bool {
+        let Some(record) = self.records.get(name) else { return false };
+        let is_current = record.epoch == self.noted.epoch && !record.filling && !record.raising;
+        let is_foreign = self
+            .volumes
+            .get(name)
+            .and_then(|disk| disk.data)
+            .is_some_and(|data| self.clusters[data.cluster].namespace != self.namespace);
+        let is_copy = is_foreign && !record.alone;
+        let is_listed = |id| self.clusters.iter().any(|cluster| cluster.peers.contains_key(&id));
+        let is_removed = record.leaving && !(record.voted && record.id.is_some_and(is_listed));
+
+        self.size > 0 && is_current && !is_copy && !is_removed && !self.fenced.contains(name)
+    }
+
+    /// Returns whether this is one of more voters than the spec asks for, none of which is leaving yet.
+    fn is_surplus_voter(&self, name: &str) -> bool {
+        let Some(cluster) = self.serving() else { return false };
+        let is_staying = |name: &&String| self.records.get(*name).is_none_or(|record| !record.leaving);
+        let voters = self.clusters[cluster].peers.values().filter(|row| !row.learner).map(|row| &row.name);
+        let staying = Vec::from_iter(voters.filter(is_staying));
+        let has_begun = self.records.get(name).is_some_and(|record| record.begun);
+
+        has_begun && staying.len() > self.size && staying.iter().any(|voter| *voter == name)
+    }
+
     /// A quarantined member votes, but does not serve.
     fn serves_clients(&self, name: &str) -> bool {
         self.is_ready(name) && self.live(name).is_some_and(|data| self.serves(data.cluster, data.id))

@@ -184,9 +184,9 @@ impl Sequence {
             }
 
             let mut result = self.invariants.check_status(&self.sim, &status);
-            if let Next::Do(step, doing) = &next {
+            if let Next::Do(step, _) = &next {
                 self.log.push(format!("  {}: {}", self.sim.turns, describe(step)));
-                result = result.and(self.invariants.take(&mut self.sim, step, doing));
+                result = result.and(self.invariants.take(&mut self.sim, step));
             }
             if let Err(violation) = self.invariants.check_restart(&world).and(result) {
                 self.fail(violation, &status);
