@@ -38,20 +38,16 @@ pub mod members;
 pub mod merge;
 pub mod mirror;
 mod moment;
-#[doc(hidden)]
 pub mod observer;
 mod plan;
 mod prefetch;
 pub mod records;
-#[doc(hidden)]
 pub mod redact;
-mod released_names;
 mod replay;
 pub mod restore;
 pub mod retention;
 mod revision_check;
 mod schedule;
-#[doc(hidden)]
 pub mod snapshot_file;
 pub mod store;
 pub mod survey;
@@ -61,8 +57,6 @@ pub mod verify;
 pub use catalog::Catalog;
 pub use moment::Moment;
 pub use plan::{Plan, PlanError, Target};
-#[doc(hidden)]
-pub use released_names::upkeep;
 pub use replay::{Progress, Replay, ReplayError};
 pub use schedule::{Schedule, ScheduleError};
 

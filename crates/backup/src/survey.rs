@@ -93,7 +93,7 @@ impl Store {
     ///
     /// # Errors
     /// The object storage failed.
-    pub async fn survey_within(&self, limits: Limits) -> Result<Survey, StoreError> {
+    pub(crate) async fn survey_within(&self, limits: Limits) -> Result<Survey, StoreError> {
         self.survey_focused(self.outline().await?, limits, Focus::default()).await
     }
 
@@ -130,7 +130,6 @@ impl Store {
     }
 
     /// Returns a catalog of only the timelines, the full backups and the newest claim epochs. It lists no log objects.
-    #[doc(hidden)]
     pub async fn outline(&self) -> Result<Catalog, StoreError> {
         let mut objects = self.list_all("lines/").await?;
         objects.extend(self.list_all("full/").await?);

@@ -41,7 +41,6 @@ mod reach;
 mod read;
 mod rebalance;
 mod recovery;
-mod released_names;
 mod scrub;
 mod seal;
 mod snapshot;
@@ -54,16 +53,13 @@ pub use check::Fault;
 pub use commit::CommitStats;
 pub use compact::{COMPACT_FILL_PERCENT, compact_into};
 pub use copy::CopyReader;
-#[doc(hidden)]
 pub use correct::flipped_bit;
 pub use cursor::{Cursor, Item, Value};
 pub use db::{Checksums, Db, Options, Stats};
-#[doc(hidden)]
 pub use discard::DamagedLeaf;
 pub use error::{Error, OpenError};
 pub use read::{Bucket, Iter, ReadTx};
 pub use recovery::stored_states;
 pub use scrub::Scrub;
 pub use sweep::Sweep;
-pub use verified::MAX_DAMAGED_PAGES;
-pub use write::{BucketMut, DEFAULT_FILL_PERCENT, Visit, WriteTx};
+pub use write::{BucketMut, Visit, WriteTx};

@@ -32,7 +32,6 @@ mod raft_node;
 mod read_tags;
 mod ready;
 mod receipts;
-mod released_names;
 mod store;
 mod unsynced;
 mod wal_health;
@@ -42,9 +41,7 @@ pub use check::StepError;
 pub use config::{Config, Error, LogState, ProposeError};
 pub use consensus::Consensus;
 pub use convert::snapshot_to_wire;
-#[doc(hidden)]
 pub use evicted::{EvictedBatch, LoadedBatch};
-#[doc(hidden)]
 pub use injected::Injected;
 pub use log_lines::LogLine;
 pub use ready::{Follower, PeerProgress, ProgressState, ReadState, Ready, Role, SoftState, Status};

@@ -26,13 +26,10 @@ pub mod gather;
 pub mod judge;
 mod keys;
 mod metrics;
-#[doc(hidden)]
 pub mod migration;
 mod observed;
 pub mod rank;
-mod released_names;
 mod report;
-#[doc(hidden)]
 pub mod state;
 pub mod text;
 
@@ -42,6 +39,4 @@ pub use finding::{Finding, Level};
 pub use keys::{Key, KeySize, KeyWrites, PrefixSize, Sizes, Writes};
 pub use metrics::{Metrics, Samples};
 pub use observed::*;
-#[doc(hidden)]
-pub use released_names::{Keeper, Place, place};
 pub use report::{Choice, Report, UnknownCause};

@@ -173,7 +173,6 @@ impl Endpoint {
     }
 
     /// Returns why a member that could not check a password is not ready, if the reason is a missing quorum.
-    #[doc(hidden)]
     pub fn missing_quorum(&self) -> Option<&str> {
         let reason = self.readiness.as_ref()?.as_ref().err().filter(|_| !self.answers())?;
         reason.to_lowercase().contains("no leader").then_some(reason)
@@ -199,7 +198,7 @@ impl Endpoint {
 }
 
 /// Returns whether two URLs are equal apart from their schemes.
-pub fn same_address(one: &str, other: &str) -> bool {
+pub(crate) fn same_address(one: &str, other: &str) -> bool {
     without_scheme(one) == without_scheme(other)
 }
 

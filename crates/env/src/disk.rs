@@ -108,7 +108,6 @@ pub trait File: Send + Sync {
     /// Returns the same I/O errors as an fsync. Do not ignore them, because a later fsync might not report them again.
     fn write_out(&self) -> io::Result<()>;
     /// Like [`File::write_out`], but may wait only for the writeback that an earlier call has started.
-    #[doc(hidden)]
     fn start_write_out(&self) -> io::Result<()> {
         self.write_out()
     }
@@ -124,18 +123,12 @@ pub trait File: Send + Sync {
     /// releases the lock.
     fn try_lock(&self, kind: LockKind) -> io::Result<bool>;
     /// Returns whether `path` still refers to this file. Another process may have removed or replaced it.
-    fn is_at(&self, _path: &Path) -> io::Result<bool> {
-        Ok(true)
-    }
+    fn is_at(&self, path: &Path) -> io::Result<bool>;
     /// Returns `false` if the file is known to have been removed from every directory. Hard links count as names.
-    fn has_name(&self) -> bool {
-        true
-    }
+    fn has_name(&self) -> bool;
     /// Returns whether the file is also open through another handle, for example by `cp` or `tar` in another process.
     /// Returns `None` if the system cannot tell. The result may be out of date immediately.
-    fn is_open_elsewhere(&self) -> Option<bool> {
-        Some(false)
-    }
+    fn is_open_elsewhere(&self) -> Option<bool>;
     /// Maps the first `len` bytes read-only. Later writes to the file are visible in the mapping. `len` may exceed the
     /// file length, but bytes past the end of the file must not be accessed until the file has grown to include them.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>>;
@@ -166,7 +159,6 @@ pub trait Mapping: Send + Sync {
     fn will_need(&self, offset: usize, len: usize);
     /// Returns a bit for each of the 64 blocks of `block_bytes` that start at `offset`. It is set if the block is known
     /// to be in the page cache, so that accessing it needs no disk read.
-    #[doc(hidden)]
     fn cached_blocks(&self, _offset: usize, _block_bytes: usize) -> u64 {
         0
     }
@@ -177,7 +169,6 @@ pub trait Mapping: Send + Sync {
     /// If the system's limit on locked memory would be exceeded.
     fn lock(&self, len: usize) -> io::Result<()>;
     /// Like [`Mapping::lock`], if the first `locked` bytes are locked already. Its time depends only on the added length.
-    #[doc(hidden)]
     fn extend_lock(&self, _locked: usize, len: usize) -> io::Result<()> {
         self.lock(len)
     }

@@ -36,7 +36,7 @@ use rustix::mm::{MapFlags, ProtFlags};
 use crate::{DIRECT_BLOCK_LEN, DirEntry, Disk, File, LockKind, Mapping, OpenMode, Random, SeededRandom};
 
 /// The maximum length of a simulated file in bytes.
-pub const FILE_CAPACITY: usize = 1 << 30;
+pub(crate) const FILE_CAPACITY: usize = 1 << 30;
 const SECTOR: u64 = 512;
 
 /// The fault to inject when the operation counter reaches the value given to [`SimDisk::fail_after`].
@@ -683,6 +683,10 @@ impl File for SimFile {
         let live = self.inode.content.lock().live.clone();
         let len = len.min(FILE_CAPACITY);
         Ok(Arc::new(SimMapping { area: live, len, disk: self.disk.clone(), locked: Mutex::default() }))
+    }
+
+    fn is_open_elsewhere(&self) -> Option<bool> {
+        Some(false)
     }
 }
 

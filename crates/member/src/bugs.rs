@@ -46,8 +46,7 @@ impl Bug {
     ];
 }
 
-/// Further bugs. They have a type of their own, because [`Bug`] is released and cannot grow.
-#[doc(hidden)]
+/// Bugs in the rules for leases, quarantine, requests and the commit index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuleBug {
     /// A commit index that no entry follows gets no fsync, even on a fast disk.

@@ -1,16 +1,12 @@
 //! Finds expired leases and due checkpoints on the primary lessor, builds the Raft requests for them, and renews leases.
 //!
 //! Only the leader expires leases. Each decision carries the term in which the member became primary and is proposed
-//! with [`crate::Input::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
+//! with [`crate::machine::Event::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
 //! later renewals.
 
-#[doc(hidden)]
 pub mod expiry;
-#[doc(hidden)]
 pub mod host;
-#[doc(hidden)]
 pub mod renewal;
-#[doc(hidden)]
 pub mod route;
 #[cfg(test)]
 mod test_host;
@@ -67,7 +63,7 @@ fn decide_up_to(
 
 /// Renews a lease if this member took over the leases in `term`. Returns the TTL in seconds, or `None` if the lease was
 /// not renewed. The caller must check that this member is the leader in `term`.
-pub fn renew_in_term(
+pub(crate) fn renew_in_term(
     lessor: &mut Lessor,
     status: &RaftStatus,
     term: u64,

@@ -224,14 +224,6 @@ impl Transport {
         }
     }
 
-    /// Removes all peers and closes their connections.
-    pub fn remove_all_peers(&self) {
-        let ids: Vec<_> = self.inner.members.read().peers.keys().copied().collect();
-        for id in ids {
-            self.remove_peer(id);
-        }
-    }
-
     /// Returns the time since which a peer has been continuously reachable, or `None` if it is unreachable or unknown.
     pub fn active_since(&self, id: MemberId) -> Option<std::time::Instant> {
         let since = self.inner.peer(id)?.active_since()?;
@@ -240,7 +232,6 @@ impl Transport {
 
     /// Returns what was recently observed of a peer. This notices a silent network partition sooner than
     /// [`Transport::active_since`].
-    #[doc(hidden)]
     pub fn contact(&self, id: MemberId) -> Contact {
         self.inner.peer(id).map_or(Contact::Silent, |peer| peer.contact())
     }
@@ -260,7 +251,6 @@ impl Transport {
 
     /// Returns the peer URLs of each member that has asked for a stream since the last call, and has this cluster's ID, but
     /// was neither a peer nor removed.
-    #[doc(hidden)]
     pub fn take_unknown_callers(&self) -> Vec<Vec<String>> {
         std::mem::take(&mut *self.inner.unknown_callers.lock()).into_values().collect()
     }

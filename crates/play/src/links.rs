@@ -37,8 +37,6 @@ use tokio::time::Instant;
 
 use crate::caller::{holds, inode_of};
 use crate::raft_messages::{MessageKind, StreamDecoder};
-#[doc(hidden)]
-pub use crate::released_names::Said;
 
 /// The maximum number of bytes forwarded at once.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -276,7 +274,7 @@ impl Net {
     }
 
     /// Returns the Raft messages that one member has sent to another so far.
-    pub fn sent_messages(&self, from: usize, to: usize) -> SentMessages {
+    pub(crate) fn sent_messages(&self, from: usize, to: usize) -> SentMessages {
         self.handle.wire(from, to).said().clone()
     }
 

@@ -1,6 +1,5 @@
 //! A trial on two snapshot files and a copy of the WAL.
 
-use std::io;
 use std::path::Path;
 
 use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
@@ -16,7 +15,6 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
 }
 
 /// Like [`run`], but `unpack` writes the scratch copy of each snapshot, so that it can decompress them.
-#[doc(hidden)]
 pub fn run_with(
     settings: &Settings,
     sources: [&Path; 2],
@@ -70,12 +68,6 @@ fn require_valid_hash(source: &Path, copy: &Path) -> Result<(), Error> {
         }
     };
     Err(Error::Failed(format!("{} {problem}", source.display())))
-}
-
-/// A snapshot ends with the SHA-256 checksum of the database.
-#[doc(hidden)]
-pub fn has_valid_hash(path: &Path) -> io::Result<bool> {
-    Ok(SnapshotFile::open(path)?.verify()? == Verdict::Valid)
 }
 
 pub(crate) fn load(settings: &Settings, source: &Path, name: &str) -> Result<Database, Error> {

@@ -28,10 +28,7 @@ use crate::observed::{
 };
 use crate::report::Choice;
 
-#[doc(hidden)]
-pub use crate::released_names::PATIENCE;
 pub use endpoint::metrics;
-#[doc(hidden)]
 pub use state::probe;
 
 /// The default time between the two metrics samples. `--for` overrides it.

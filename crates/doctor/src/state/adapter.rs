@@ -12,7 +12,7 @@
 //! With `--listen-client-http-urls`, the advertised URL has no `/metrics`. If no login is possible, `/readyz` and
 //! `/health` can show that the cluster accepts writes, but not that a member is healthy.
 
-use client::Encryption;
+use client::internal::Encryption;
 use client::proto::retcdpb::member_report::{self, CatchUp, Comparison, Links, Rollback};
 use types::Version;
 
@@ -27,7 +27,6 @@ const REPORTS_SINCE: Version = Version::new(0, 5, 0);
 
 impl Observed {
     /// Returns the input of the verdicts.
-    #[doc(hidden)]
     pub fn cluster(&self) -> Cluster {
         let members: Vec<_> = self.roster().iter().map(|member| self.describe(member)).collect();
         let conflicts =
@@ -59,7 +58,6 @@ impl Observed {
     }
 
     /// Returns what is unknown about the TLS of a running member after a restart. None of it is an obstacle.
-    #[doc(hidden)]
     pub fn unchecked_tls(&self, id: u64) -> Vec<String> {
         let Some(report) = self.report(id) else { return Vec::new() };
         let listed = self.roster().iter().filter(|member| member.id == id);
@@ -67,7 +65,9 @@ impl Observed {
 
         let texts = match report.tls {
             Some(tls) => tls.unchecked,
-            None if urls.any(|url| client::Endpoint::parse(url).encryption == Encryption::Always) => {
+            None if urls
+                .any(|url| client::internal::Endpoint::parse(url).encryption == Encryption::Always) =>
+            {
                 vec![
                     "its TLS files. Only retcd after 0.6.0 reports on them, and only to the root role"
                         .to_owned(),
@@ -254,7 +254,7 @@ fn health(samples: &Samples) -> Health {
         _ => Quarantine::Outvoted,
     };
     Health {
-        wal_pending_seconds: pending_seconds(samples).unwrap_or_default(),
+        wal_pending_seconds: samples.value("retcd_wal_pending_write_age_seconds").unwrap_or_default(),
         damaged_pages,
         damaged_wal_segments,
         quarantine: quarantine.into(),
@@ -263,16 +263,6 @@ fn health(samples: &Samples) -> Health {
         restart_obstacle: if is_damaged { "its files are damaged" } else { "" }.to_owned(),
         ..Health::default()
     }
-}
-
-fn pending_seconds(samples: &Samples) -> Option<f64> {
-    samples.value("retcd_wal_pending_write_age_seconds").or_else(|| {
-        // retcd 0.3.0 shows only the committed entries that wait.
-        let name = "retcd_wal_unsynced_bytes";
-        let bytes = samples.first.value(name)?.min(samples.value(name)?);
-        let syncs = samples.grown("etcd_disk_wal_fsync_duration_seconds_count")?;
-        (bytes > 0.0 && syncs == 0.0).then_some(samples.seconds)
-    })
 }
 
 /// A peer that has never been connected has no series.

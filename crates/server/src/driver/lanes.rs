@@ -49,9 +49,8 @@ use super::progress::Progress;
 use super::{Common, Input};
 use crate::lane_index;
 
-pub use crate::lane_index::{LANE_COUNT, current};
-#[doc(hidden)]
-pub use crate::released_names::Patience;
+pub(crate) use crate::lane_index::LANE_COUNT;
+pub use crate::lane_index::current;
 
 /// The maximum total payload size of one worker thread's unanswered proposals. This bounds the memory that proposals
 /// use in all queues.
@@ -286,7 +285,7 @@ pub fn next_id() -> RequestId {
 ///
 /// # Panics
 /// If the thread serves no lane.
-pub fn build_payload(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+pub(crate) fn build_payload(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     LANE.with(|lane| {
         let mut arena = lane.get().expect("called on a worker thread").arena.borrow_mut();
         let payload = arena.build(len, write);
@@ -512,7 +511,7 @@ impl Lane {
             let answered = self.progress.applied.load(Acquire);
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let now = Instant::now();
-            let handed_out = self.progress.handed_out.load(Acquire);
+            let handed_out = self.progress.handed_out();
             self.fail_all(Unanswered::Timeout, |waiter| waiter.timeout.is_over(now, handed_out, answered));
         }
     }

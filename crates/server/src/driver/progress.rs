@@ -11,7 +11,7 @@
 mod publisher;
 
 use std::ops::Deref;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use std::time::{Duration, Instant};
@@ -33,11 +33,6 @@ pub(super) use publisher::RaftPublisher;
 #[derive(Debug, Default)]
 pub struct Progress {
     status: RaftStatus,
-    /// Highest committed index. Written by the Raft thread.
-    pub commit: AtomicU64,
-    /// The last index that was passed to the apply thread. It can lag behind `commit`, because some committed entries
-    /// wait for the local WAL. Written by the Raft thread.
-    pub handed_out: AtomicU64,
     raft: RaftFacts,
     /// Whether this member is a learner. Written by the apply thread.
     pub is_learner: AtomicBool,
@@ -55,10 +50,12 @@ pub struct Progress {
     pub(crate) health: Health,
 }
 
-/// The facts that only the Raft thread writes, apart from the released fields.
+/// The facts that only the Raft thread writes.
 #[derive(Debug, Default)]
 struct RaftFacts {
     has_publisher: AtomicBool,
+    commit: AtomicU64,
+    handed_out: AtomicU64,
     leadership: ArcSwap<Leadership>,
     has_leader: watch::Sender<bool>,
     leader_changes: AtomicU64,
@@ -77,13 +74,24 @@ impl Deref for Progress {
 }
 
 impl Progress {
+    /// Returns the highest committed index.
+    pub(crate) fn commit(&self) -> u64 {
+        self.raft.commit.load(Acquire)
+    }
+
+    /// Returns the last index that was passed to the apply thread. It can lag behind [`Progress::commit`], because some
+    /// committed entries wait for the local WAL.
+    pub(super) fn handed_out(&self) -> u64 {
+        self.raft.handed_out.load(Acquire)
+    }
+
     /// Suspends this member's data consistency checks until `time`, because another member runs them.
-    pub fn suspend_checks_until(&self, time: Instant) {
+    pub(crate) fn suspend_checks_until(&self, time: Instant) {
         *self.checks_suspended_until.lock() = Some(time);
     }
 
     /// Returns whether this member may run the data consistency check.
-    pub fn may_check(&self) -> bool {
+    pub(crate) fn may_check(&self) -> bool {
         self.checks_suspended_until.lock().is_none_or(|until| until < Instant::now())
     }
 
@@ -97,7 +105,7 @@ impl Progress {
         self.raft.is_blocked_by_wal.load(Relaxed)
     }
 
-    /// Returns [`member::Member::successors`] as of the last tick or change of leadership.
+    /// Returns [`member::machine::Machine::successors`] as of the last tick or change of leadership.
     pub(crate) fn successors(&self) -> Vec<MemberId> {
         self.raft.successors.lock().clone()
     }
@@ -108,7 +116,7 @@ impl Progress {
     }
 
     /// Records a change of leadership. Called by the Raft thread.
-    pub fn set_leadership(&self, leadership: Leadership) {
+    pub(crate) fn set_leadership(&self, leadership: Leadership) {
         self.status.follow(leadership);
         self.history.lock().follow(leadership, Instant::now());
 
@@ -138,7 +146,8 @@ impl Progress {
 
     /// Starts the grace period for requests that were sent to the previous leader. The first entry of the current leader
     /// must be applied.
-    pub fn settle_lost_leader(&self, grace: Duration) {
+    #[cfg(test)]
+    pub(super) fn settle_lost_leader(&self, grace: Duration) {
         let current = self.history.lock().current();
         self.term_began(current, grace);
     }
@@ -158,7 +167,7 @@ impl Progress {
     }
 
     /// Returns whether a new leader was elected less than `election` after a request began at `start`.
-    pub fn leader_failed_after(&self, start: Instant, election: Duration) -> bool {
+    pub(crate) fn leader_failed_after(&self, start: Instant, election: Duration) -> bool {
         self.history.lock().elected_within(start, election)
     }
 
@@ -189,7 +198,7 @@ impl Progress {
     }
 
     /// Returns the number of leader changes that this member has seen.
-    pub fn leader_changes(&self) -> u64 {
+    pub(crate) fn leader_changes(&self) -> u64 {
         self.raft.leader_changes.load(Relaxed)
     }
 }

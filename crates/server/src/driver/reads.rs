@@ -88,7 +88,7 @@ thread_local! {
 ///
 /// # Panics
 /// If called outside a `LocalSet`.
-pub async fn share_turn<A>(ask: impl FnOnce() -> A + 'static) -> Result<(), Unconfirmed>
+pub(crate) async fn share_turn<A>(ask: impl FnOnce() -> A + 'static) -> Result<(), Unconfirmed>
 where
     A: Future<Output = Result<(), Unconfirmed>>,
 {
@@ -197,19 +197,16 @@ impl Reads {
     }
 
     /// Returns whether an entry up to `index` may revoke `lease` and may not be applied yet. Only a leader can tell.
-    #[doc(hidden)]
     pub fn may_revoke(&self, lease: LeaseId, index: u64) -> bool {
         self.state.lock().revocations.may_revoke(lease, index)
     }
 
     /// Replaces the real clock, for the simulator.
-    #[doc(hidden)]
     pub fn set_virtual_time(&mut self, now: Instant) {
         self.state.get_mut().virtual_time = Some(now);
     }
 
     /// Returns when the latest answered round began. A quorum has confirmed the leader since.
-    #[doc(hidden)]
     pub fn confirmed_since(&self) -> Option<Instant> {
         self.state.lock().answered_begun_at
     }
@@ -246,7 +243,7 @@ impl Reads {
 
     /// Detects a slow ReadIndex request. If the request in progress was already unanswered at the previous call,
     /// counts it as slow and returns its context. Call this once per retry interval.
-    pub fn count_slow(&self) -> Option<u64> {
+    pub(crate) fn count_slow(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let waits = state.round.as_ref().map(|(context, _)| *context);
         let slow = waits.filter(|_| waits == state.waited);

@@ -32,7 +32,7 @@ use crate::log;
 pub use shares::Shares;
 
 /// Buffers are never sized for less memory than this, because they could then not hold a few requests of ordinary size.
-pub const MIN_LIMIT_BYTES: u64 = 64 << 20;
+pub(crate) const MIN_LIMIT_BYTES: u64 = 64 << 20;
 
 const FLAG: &str = "--memory-limit";
 const VARIABLE: &str = "GOMEMLIMIT";
@@ -120,7 +120,6 @@ impl Limit {
 impl Shares {
     /// Returns the shares under the limit that the cgroup has now. They stay as they are if it has none, because a limit
     /// that cannot be read looks the same.
-    #[doc(hidden)]
     #[must_use]
     pub fn refreshed(self) -> Self {
         cgroup::limit_bytes().map_or(self, |bytes| self.in_cgroup(bytes))

@@ -2,7 +2,6 @@
 //!
 //! **Source**: etcd `server/etcdserver/{server,v3_server}.go`.
 
-use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use api::error::Error;
@@ -136,7 +135,7 @@ impl Node {
     ///
     /// # Errors
     /// This member is not the leader, or the learner cannot be promoted.
-    pub async fn promote_as_leader(&self, id: MemberId) -> Result<(), Error> {
+    pub(crate) async fn promote_as_leader(&self, id: MemberId) -> Result<(), Error> {
         let promoted = self.try_to_promote(id).await;
         match &promoted {
             Ok(()) => self.metrics().learner_promote_successes.inc(),
@@ -149,7 +148,7 @@ impl Node {
     async fn try_to_promote(&self, id: MemberId) -> Result<(), Error> {
         // A follower may have confirmed the learner's addition before this member has applied it.
         if self.progress().is_leader() {
-            self.wait_applied(self.progress().commit.load(Acquire)).await?;
+            self.wait_applied(self.progress().commit()).await?;
         }
 
         let status = self.raft_status().await?;
@@ -226,7 +225,7 @@ impl Node {
     ///
     /// # Errors
     /// The transfer timed out.
-    pub async fn transfer_leadership_to(&self, to: MemberId) -> Result<(), Error> {
+    pub(crate) async fn transfer_leadership_to(&self, to: MemberId) -> Result<(), Error> {
         log::info!("leadership transfer starting", "local-member-id" => self.id(),
             "current-leader-member-id" => self.progress().leader(), "transferee-member-id" => to);
         self.parts().common.to_raft.send(Input::TransferLeader(to)).map_err(|_| Error::Stopped)?;
@@ -245,7 +244,7 @@ impl Node {
 
     /// Before a shutdown, transfers leadership to the best successor that is connected. This saves the cluster an
     /// election timeout.
-    pub async fn transfer_leadership_before_stop(&self) {
+    pub(crate) async fn transfer_leadership_before_stop(&self) {
         let fields = [
             ("local-member-id", self.id().into()),
             ("current-leader-member-id", self.progress().leader().into()),

@@ -14,7 +14,6 @@ pub(crate) mod peers;
 mod recovery_password;
 pub(crate) mod report;
 pub(crate) mod space_report;
-#[doc(hidden)]
 pub mod state_dump;
 pub(crate) mod version_hold;
 
@@ -42,6 +41,7 @@ use tokio::sync::{Notify, watch};
 use types::{ClusterId, CompatVersion, MemberId, RequestId};
 
 use crate::bootstrap::Parts;
+use crate::config::Config;
 use crate::config::gates::Gate;
 use crate::driver::inbox::Inbox;
 use crate::driver::progress::Progress;
@@ -50,6 +50,7 @@ use crate::driver::{Common, Input};
 use crate::metrics::Metrics;
 use crate::observe::slow;
 use crate::options::Options;
+use crate::tls_check::TlsCheck;
 use disk_watch::DiskState;
 use etcd_pace::revocations::RevocationPace;
 use etcd_pace::writes::WritePace;
@@ -102,10 +103,9 @@ pub(crate) struct Inner {
     /// The `member` subdirectory of the data directory.
     pub member_dir: PathBuf,
     pub started: jiff::Timestamp,
-    /// The configuration, unless the member was started from [`Options`] alone.
-    pub config: std::sync::OnceLock<crate::config::Config>,
-    /// Set together with `config`.
-    pub(crate) tls_check: std::sync::OnceLock<Arc<crate::tls_check::TlsCheck>>,
+    /// The configuration with which the member has started.
+    pub config: Config,
+    pub tls_check: Arc<TlsCheck>,
     /// Whether the next start would be refused with `unknown-members`. Written by `joining::next_start`.
     pub has_unknown_members: AtomicBool,
     /// Written by [`disk_watch::watch`].
@@ -156,8 +156,8 @@ pub(crate) struct Extras {
     pub commits: BackendSignal,
     pub compacted: watch::Receiver<i64>,
     pub backups: Option<Backups>,
-    /// Whether the user has set the emulated release.
-    pub is_compat_chosen: bool,
+    pub config: Config,
+    pub tls_check: Arc<TlsCheck>,
 }
 
 /// Why a request failed.
@@ -282,7 +282,8 @@ impl Node {
         peers: &Peers,
         extras: Extras,
     ) -> Self {
-        let Extras { hub, commits, compacted, backups, is_compat_chosen } = extras;
+        let Extras { hub, commits, compacted, backups, config, tls_check } = extras;
+        let is_compat_chosen = config.is_given("compat-version");
         let setup = &options.bootstrap;
         let api = api::member::Config {
             cluster_id: parts.cluster_id,
@@ -324,9 +325,9 @@ impl Node {
             wal_tail: parts.wal.tail_handle(),
             member_dir: setup.member_dir(),
             started: jiff::Timestamp::now(),
-            config: Default::default(),
+            config,
             has_unknown_members: false.into(),
-            tls_check: std::sync::OnceLock::new(),
+            tls_check,
             disk_state: Mutex::default(),
             is_repairing: false.into(),
             repair_prepared: Notify::new(),
@@ -425,7 +426,7 @@ impl Node {
     fn admit(&self, request: pb::InternalRaftRequest) -> Result<Encoded, Error> {
         self.check_disk()?;
         let progress = &self.inner.common.progress;
-        let gap = progress.commit.load(Acquire).saturating_sub(progress.applied.load(Acquire));
+        let gap = progress.commit().saturating_sub(progress.applied.load(Acquire));
         let has_priority = self.inner.priority_requests && request.lease_revoke.is_some();
         if !is_admitted(gap, has_priority) {
             return Err(Error::TooManyRequests);
@@ -609,7 +610,7 @@ impl Node {
     }
 
     /// Waits until the physical compaction up to `revision` is finished and committed.
-    pub async fn compaction_done(&self, revision: i64) -> Result<(), Error> {
+    pub(crate) async fn compaction_done(&self, revision: i64) -> Result<(), Error> {
         let mut compacted = self.inner.compacted.clone();
         let mut abandoned = self.progress().health.abandoned_compaction.subscribe();
         tokio::select! {

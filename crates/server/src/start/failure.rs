@@ -5,17 +5,21 @@ use std::io;
 
 use datadir::admission::Reason;
 
-use super::bootstrap::Error as BootstrapError;
 use super::run_error::RunError;
 use super::{Running, StartError, damage};
+use crate::bootstrap::Error as BootstrapError;
 
+/// The code for settings with which no member can start.
 pub const INVALID_SETTINGS: &str = "invalid-settings";
 const OTHER: &str = "other";
 
-/// Why a member did not start.
+/// Why a member did not start. The code is not a method of [`RunError`], because it can depend on the member's state,
+/// and the variants of that type are part of the Rust API.
 #[derive(Debug)]
 pub struct FailedStart {
+    /// The failure, as `retcd::start` reports it.
     pub error: Box<RunError>,
+    /// The `reason-code`.
     pub code: &'static str,
 }
 
@@ -37,10 +41,6 @@ impl FailedStart {
             None => code(&error),
         };
         Self { error: Box::new(error), code }
-    }
-
-    pub(crate) fn into_error(self) -> RunError {
-        *self.error
     }
 }
 
@@ -76,7 +76,7 @@ fn code_of_start(error: &StartError) -> &'static str {
         StartError::StillRunning(refusal) => refusal.notice.reason.code(),
         StartError::Taken(refusal) => refusal.notice.reason.code(),
         StartError::NotLost(refusal) => refusal.notice.reason.code(),
-        StartError::Thread(_) => OTHER,
+        StartError::Thread(_) | StartError::Cancelled => OTHER,
     }
 }
 
@@ -89,9 +89,10 @@ fn code_of_bootstrap(error: &BootstrapError) -> &'static str {
         | BootstrapError::Bootstrap(_)
         | BootstrapError::OtherNames { .. }
         | BootstrapError::TokenKey(_) => INVALID_SETTINGS,
-        BootstrapError::Io { .. } | BootstrapError::Wal(_) | BootstrapError::Backend(_) => {
-            "unusable-directory"
-        }
+        BootstrapError::Io { .. }
+        | BootstrapError::OldWal { .. }
+        | BootstrapError::Wal(_)
+        | BootstrapError::Backend(_) => "unusable-directory",
         _ => OTHER,
     }
 }

@@ -9,9 +9,9 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use datadir::bootstrap::{self, Integrity};
 use env::sim::{SimDisk, Survival};
 use member::machine::{self, Actions};
-use server::bootstrap::{self, Integrity};
 use types::EntryKind;
 
 use super::health::Peers;
@@ -162,11 +162,13 @@ impl Node {
             integrity: Integrity::default(),
             sources: &peers,
             memory: None,
+            cores: 1,
         };
-        let mut parts = bootstrap::bootstrap_with(disk, &clock, settings, None, Arc::new(|| {}))?;
+        let mut parts = bootstrap::open(disk, &clock, settings, None, Arc::new(|| {}))?;
         parts.backend.stop_waiting_for_wal();
 
-        let Actions { durable_index, list } = parts.member.into_machine(self.settings(ctx)).actions();
+        parts.member.configure(self.settings(ctx));
+        let Actions { durable_index, list } = parts.member.actions();
         parts.backend.set_durable_index(durable_index);
         for action in list {
             let machine::Action::Apply(entries) = action else { continue };

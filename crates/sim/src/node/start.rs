@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
 use backend::Backend;
+use datadir::bootstrap::{self, Existing, Integrity};
 use env::{Disk, Random};
 use member::applying::{self, Applying};
 use member::machine::Settings;
 use member::{Leadership, RaftStatus};
 use membership::InitialCluster;
 use mvcc::watch::Hub;
-use server::bootstrap::{self, Existing, Integrity};
 use types::CompatVersion;
 
 use super::{
@@ -79,9 +79,10 @@ impl Node {
             integrity: Integrity::default(),
             sources: &peers,
             memory: None,
+            cores: 1,
         };
         let no_wait = Arc::new(|| {});
-        let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
+        let parts = bootstrap::open(disk, &clock, settings, existing.as_ref(), no_wait);
         self.has_asked_peer = peers.was_asked.get();
         if peers.wants_barrier.get() {
             if !self.is_victim(ctx) {
@@ -139,7 +140,8 @@ impl Node {
             compaction_batch: ctx.profile.compaction_batch,
         };
         let stored = parts.applier.position();
-        let mut member = parts.member.into_machine(self.settings(ctx));
+        let mut member = parts.member;
+        member.configure(self.settings(ctx));
         let max_catch_up_bytes =
             if ctx.profile.wal_catch_up { catch_up::configure(&mut member, seed) } else { 0 };
         // The WAL is written on this thread, so a commit that waited for it would never end.

@@ -20,8 +20,8 @@ mod write;
 
 use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
+use client::internal::with_prefix;
 use client::proto::retcdpb::BackupReadRequest;
-use client::with_prefix;
 use gotext::json_writer::Object;
 use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
