@@ -207,7 +207,7 @@ impl From<auth::AuthError> for Error {
 impl Error {
     /// Returns the status that the emulated etcd release sends. etcd 3.5 sends the code `Unavailable` for three errors
     /// that later releases send as `FailedPrecondition`.
-    pub fn status_for(&self, compat: CompatVersion) -> Status {
+    pub(crate) fn status_for(&self, compat: CompatVersion) -> Status {
         let mut status = self.status();
         if compat == CompatVersion::V3_5
             && matches!(

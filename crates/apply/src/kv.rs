@@ -241,7 +241,7 @@ impl Applier {
 impl ApplyError {
     /// Converts a read error to the reason for rejecting the request. Only a compacted or a future revision can be
     /// converted; all other errors give `None`.
-    pub fn from_read(error: &ReadError) -> Option<Self> {
+    pub(crate) fn from_read(error: &ReadError) -> Option<Self> {
         match error {
             ReadError::Compacted => Some(Self::Compacted),
             ReadError::FutureRevision { .. } => Some(Self::FutureRevision),

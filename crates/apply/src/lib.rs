@@ -33,7 +33,6 @@ mod peek;
 pub mod prefix_quotas;
 pub mod quota;
 pub mod range;
-#[doc(hidden)]
 pub mod replay;
 mod requests;
 pub mod restore;
@@ -119,7 +118,6 @@ impl Applier {
     }
 
     /// Returns whether this member has applied its own removal.
-    #[doc(hidden)]
     pub fn is_removed(&self) -> bool {
         self.shared.cluster().is_removed(self.options.member)
     }
@@ -128,7 +126,6 @@ impl Applier {
     ///
     /// # Errors
     /// Fails if the commit fails. The member must then stop.
-    #[doc(hidden)]
     pub fn commit(&self) -> Result<(), FatalApplyError> {
         match self.backend.commit() {
             Ok(_) => Ok(()),

@@ -24,7 +24,6 @@ pub(crate) struct Overlap {
 impl Applier {
     /// Returns the position of the last entry or snapshot that Raft has delivered, while that is before
     /// [`position`](Self::position).
-    #[doc(hidden)]
     pub fn position_behind_database(&self) -> Option<LogPosition> {
         self.overlap.as_ref().map(|overlap| overlap.position)
     }
@@ -33,7 +32,6 @@ impl Applier {
     ///
     /// # Errors
     /// Fails if the membership cannot be read.
-    #[doc(hidden)]
     pub fn continue_after(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
         self.advance(Overlap { snapshot: snapshot.clone(), entries: Vec::new(), position: snapshot.position })
     }

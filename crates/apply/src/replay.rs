@@ -30,7 +30,6 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the settings for a replay that does not know the member's flags.
-    #[doc(hidden)]
     pub fn offline(compat: CompatVersion) -> Self {
         Self {
             compat,
@@ -91,7 +90,6 @@ impl Replayer {
         &self.applier.backend
     }
 
-    #[doc(hidden)]
     pub fn store(&self) -> &Store {
         &self.applier.store
     }
@@ -116,7 +114,6 @@ impl Replayer {
     }
 
     /// Like [`Replayer::apply`], and returns the changes to keys.
-    #[doc(hidden)]
     pub fn apply_with_events(
         &mut self,
         entry: &Entry,
@@ -134,7 +131,6 @@ impl Replayer {
     }
 
     /// Like [`Replayer::preview`], and returns whether authentication or a missing permission made the entry fail.
-    #[doc(hidden)]
     pub fn preview_is_denied(&mut self, entry: &Entry) -> Result<bool, FatalApplyError> {
         Ok(matches!(self.applier.apply(entry, Duration::ZERO)?.result, Err(ApplyError::Auth(_))))
     }

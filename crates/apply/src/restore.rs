@@ -145,7 +145,6 @@ pub fn correct_members(backend: &Backend, snapshot: &Snapshot, log: &[Entry]) ->
 ///
 /// # Errors
 /// Fails if the backend, the snapshot or the entries cannot be read.
-#[doc(hidden)]
 pub fn cluster_after(
     view: &View,
     id: ClusterId,

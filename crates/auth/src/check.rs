@@ -37,7 +37,7 @@ impl AuthStore {
     /// Like [`AuthStore::may_read`], for a user who was authenticated at any earlier auth revision.
     pub fn user_may_read(&self, username: &str, key: &[u8], range_end: &[u8]) -> bool {
         let allows = |account: &Account| account.is_root || account.reads.covers(key, range_end);
-        !self.enabled || self.users.get(username).is_some_and(|account| allows(account))
+        !self.enabled || self.users.get(username.as_bytes()).is_some_and(|account| allows(account))
     }
 
     /// Checks that the user may write a range, or a single key if `range_end` is empty.

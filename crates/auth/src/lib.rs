@@ -39,20 +39,19 @@ pub mod tokens;
 
 pub use check::Identity;
 pub use error::AuthError;
-#[doc(hidden)]
 pub use grant::exceeds_grant;
 pub use ranges::RangeSet;
 pub use record::{
-    AuthKeyError, Permission, PermissionKind, Role, User, decode_enabled, decode_revision,
-    decode_user_message, encode_enabled, encode_revision, name_text,
+    AuthKeyError, Permission, PermissionKind, Role, User, decode_user_message, encode_enabled,
+    encode_revision, name_text,
 };
 pub use rules::{Bucket, Done, LegacyHash, Note, Record, check_name_length};
 pub use store::{AuthStore, LoadError};
 pub use tokens::Tokens;
 
 /// The key in the `auth` bucket that records whether authentication is enabled.
-pub const ENABLED_KEY: &[u8] = b"authEnabled";
+pub(crate) const ENABLED_KEY: &[u8] = b"authEnabled";
 /// The key of the auth revision in the `auth` bucket.
-pub const REVISION_KEY: &[u8] = b"authRevision";
+pub(crate) const REVISION_KEY: &[u8] = b"authRevision";
 /// The name of the root user and of the root role, which has all permissions.
 pub const ROOT: &str = "root";

@@ -99,7 +99,7 @@ impl Permission {
     }
 
     /// Converts from the protobuf message.
-    pub fn from_proto(message: authpb::Permission) -> Self {
+    pub(crate) fn from_proto(message: authpb::Permission) -> Self {
         use authpb::permission::Type;
         let kind = match Type::try_from(message.perm_type) {
             Ok(Type::Read) => PermissionKind::Read,
@@ -176,7 +176,7 @@ pub fn encode_enabled(enabled: bool) -> Bytes {
 }
 
 /// Decodes `authEnabled`. As in etcd, any value other than the single byte 1 means disabled.
-pub fn decode_enabled(value: Option<&[u8]>) -> bool {
+pub(crate) fn decode_enabled(value: Option<&[u8]>) -> bool {
     value == Some(&[1])
 }
 
@@ -186,7 +186,7 @@ pub fn encode_revision(revision: u64) -> Bytes {
 }
 
 /// Decodes `authRevision`. Returns 0 if it is absent, which means a new store; etcd then writes 1.
-pub fn decode_revision(value: Option<&[u8]>) -> Result<u64, AuthKeyError> {
+pub(crate) fn decode_revision(value: Option<&[u8]>) -> Result<u64, AuthKeyError> {
     let Some(value) = value else { return Ok(0) };
     let wrong = |_| AuthKeyError { key: "authRevision", len: value.len(), expected: 8 };
     Ok(u64::from_be_bytes(value.try_into().map_err(wrong)?))
@@ -206,8 +206,8 @@ mod tests {
     fn recorded_users_and_roles_are_read_and_written_back() {
         let alice = User::decode(Bytes::from_static(ALICE)).unwrap();
         assert_eq!(
-            (alice.name.as_str(), &alice.roles[..], alice.no_password),
-            ("alice", &["reader".to_owned()][..], Some(false))
+            (&alice.name[..], &alice.roles[..], alice.no_password),
+            (&b"alice"[..], &["reader".into()][..], Some(false))
         );
         assert!(alice.password_hash.starts_with(b"$2a$10$"));
         assert_eq!(alice.encode(), ALICE);
@@ -233,8 +233,21 @@ mod tests {
 
     #[test]
     fn junk_is_refused() {
-        assert!(matches!(User::decode(Bytes::from_static(b"\x0a")), Err(RecordError::Decode(_))));
-        assert!(matches!(User::decode(Bytes::from_static(b"\x0a\x01\xff")), Err(RecordError::Name { .. })));
+        assert!(User::decode(Bytes::from_static(b"\x0a")).is_err());
+        // The roles have the wire type of a number.
+        assert!(User::decode(Bytes::from_static(b"\x0a\x01u\x18\x01")).is_err());
+    }
+
+    #[test]
+    fn names_that_are_not_utf8_are_read_and_written_back() {
+        let record = Bytes::from_static(b"\x0a\x06j\xfcrgen\x1a\x01\xe4\x22\x00");
+        assert_eq!(User::decode(record.clone()).unwrap().encode(), record);
+    }
+
+    #[test]
+    fn options_may_have_a_field_of_the_wrong_wire_type() {
+        let user = User::decode(Bytes::from_static(b"\x0a\x01u\x22\x04\x08\x01\x0a\x00")).unwrap();
+        assert_eq!(user.no_password, Some(true));
     }
 
     #[test]

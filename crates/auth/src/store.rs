@@ -143,13 +143,9 @@ mod tests {
 
     #[test]
     fn buckets_are_loaded() {
-        let user = User {
-            name: "u".to_owned(),
-            roles: vec!["r".to_owned()],
-            no_password: Some(true),
-            ..User::default()
-        };
-        let role = Role { name: "r".to_owned(), ..Role::default() };
+        let user =
+            User { name: "u".into(), roles: vec!["r".into()], no_password: Some(true), ..User::default() };
+        let role = Role { name: "r".into(), ..Role::default() };
         let loaded = AuthStore::load(
             [
                 pair(ENABLED_KEY, encode_enabled(true)),

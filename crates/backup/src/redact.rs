@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn login(password: &str, token: &str) -> Entry {
-        let (name, password, simple_token) = ("root".to_owned(), password.to_owned(), token.to_owned());
+        let (name, password, simple_token) = ("root".into(), password.to_owned().into(), token.to_owned());
         let request = InternalRaftRequest {
             header: Some(RequestHeader { id: 7, ..RequestHeader::default() }),
             authenticate: Some(InternalAuthenticateRequest { name, password, simple_token }.into()),

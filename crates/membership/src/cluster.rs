@@ -348,7 +348,6 @@ impl Cluster {
     /// A member that joins during or after a downgrade replays entries of the higher version before the entry that adds
     /// it. That is safe for the releases that retcd implements, because `--compat-version` does not change what an
     /// entry writes.
-    #[doc(hidden)]
     pub fn version_too_new_for(&self, member: MemberId, server: Version) -> Option<Version> {
         let is_before_joining = self.members().next().is_some() && self.member(member).is_none();
         let supported = if is_before_joining { types::CompatVersion::V3_7.server_version() } else { server };

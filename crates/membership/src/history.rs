@@ -96,7 +96,6 @@ impl Cluster {
 
     /// Corrects a membership that was loaded from a restored database on which no member has run. `etcdctl` 3.4 leaves the
     /// members of the old cluster in it, with their client URLs. `snapshot` is the one that the restore wrote.
-    #[doc(hidden)]
     pub fn correct_restored(&mut self, snapshot: &Snapshot) -> Result<Vec<BucketWrite>, HistoryError> {
         if self.client_urls().is_empty() {
             return Ok(Vec::new());

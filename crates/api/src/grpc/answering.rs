@@ -77,7 +77,7 @@ impl Answering {
     /// Swaps the stored request for an identical copy. The call keeps its request for the slow-call log and for
     /// tracing, which prevents the connection's receive buffer from being freed. `request` should be a copy that
     /// stays in memory anyway, such as the one in the request's Raft entry.
-    pub fn keep_instead(&mut self, request: Bytes) {
+    pub(crate) fn keep_instead(&mut self, request: Bytes) {
         if let Some(observed) = &mut self.observed {
             observed.keep_instead(request);
         }

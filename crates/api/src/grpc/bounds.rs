@@ -58,7 +58,6 @@ impl Kind {
 }
 
 /// The memory that each kind of item takes on a member.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Bounds {
     limit_bytes: AtomicUsize,

@@ -130,14 +130,12 @@ impl Budget {
     }
 
     /// Makes this budget soft.
-    #[doc(hidden)]
     #[must_use]
     pub fn soft(self) -> Self {
         Self { is_soft: true, ..self }
     }
 
     /// Changes the size of the budget. Permits that are held stay valid.
-    #[doc(hidden)]
     pub fn set_capacity(&self, bytes: usize) {
         self.state().capacity = bytes;
         self.released.notify_waiters();
@@ -167,7 +165,6 @@ impl Budget {
     }
 
     /// Returns whether any message waits for memory.
-    #[doc(hidden)]
     pub fn is_contended(&self) -> bool {
         let state = self.state();
         state.waiting != [0; QUEUES] || state.short_at.is_some_and(|at| at.elapsed() < SHORTAGE)
@@ -272,7 +269,6 @@ impl Budget {
     }
 
     /// Takes a permit for watch events. If there is none, the watch hub asks again later.
-    #[doc(hidden)]
     pub fn admit_events_for(self: &Arc<Self>, reader: Reader, bytes: usize) -> Option<mvcc::watch::Charge> {
         let transfer = match reader {
             Reader::Prompt => Transfer::Events,

@@ -100,14 +100,14 @@ impl Caller {
 
     /// Runs `next` in the connection's task after the upgrade response has been sent. Does nothing on HTTP/2, which has
     /// no upgrades.
-    pub fn take_over(&self, next: impl Future<Output = ()> + 'static) {
+    pub(crate) fn take_over(&self, next: impl Future<Output = ()> + 'static) {
         if let Some(takeover) = &self.takeover {
             *takeover.0.borrow_mut() = Some(Box::pin(next));
         }
     }
 
     /// Returns whether the connection supports upgrades.
-    pub fn can_upgrade(&self) -> bool {
+    pub(crate) fn can_upgrade(&self) -> bool {
         self.takeover.is_some()
     }
 

@@ -22,7 +22,6 @@ pub struct Peer {
     pub common_name: Option<String>,
     /// For a call through the JSON gateway, the common name of the HTTP client's certificate. It identifies no user, and is
     /// only logged.
-    #[doc(hidden)]
     pub gateway_common_name: Option<String>,
     /// Whether the connection is encrypted.
     pub secure: bool,

@@ -63,7 +63,6 @@ mod web;
 
 pub use answering::{Answering, Ending, Eventually};
 pub use body::{HttpBody, RequestBody};
-#[doc(hidden)]
 pub use bounds::Bounds;
 pub(crate) use bounds::{Hold, Kind};
 pub use budget::{Budget, SMALL_REQUEST_BYTES};
@@ -86,9 +85,9 @@ pub use message::{Answer, PREFIX_LEN, Pieces, Reply, Rest, write_prefix};
 pub(crate) use metadata::nanos_in;
 pub use metadata::{CallContext, Peer};
 pub use metrics::{HANDLING_BOUNDS, Handling, MethodCounts, MethodId, MethodInfo, Metrics, Shape};
+pub(crate) use observe::note_found;
 pub use observe::{
-    Ended, Found, Observation, Observer, SentReply, Stages, TRACE_THRESHOLD, note_found, note_stages,
-    wants_stages,
+    Ended, Found, Observation, Observer, SentReply, Stages, TRACE_THRESHOLD, note_stages, wants_stages,
 };
 pub use options::{Options, Protocols, Security};
 pub use pace::Pace;

@@ -114,7 +114,7 @@ pub fn note_stages(stages: Stages) {
 }
 
 /// Stores the result summary of the range call that is currently being polled.
-pub fn note_found(found: Found) {
+pub(crate) fn note_found(found: Found) {
     FOUND.set(Some(found));
 }
 

@@ -90,7 +90,7 @@ impl Responses {
     }
 
     /// Marks the rest of the response as bulk data, which yields to the worker's other calls more often.
-    pub fn send_as_bulk(&mut self) {
+    pub(crate) fn send_as_bulk(&mut self) {
         (self.is_bulk, self.turn_bytes, self.turn_sent_bytes) = (true, BULK_TURN_BYTES, 0);
     }
 

@@ -33,7 +33,6 @@ pub trait Service: 'static {
     }
 
     /// Returns the bounds on what clients can accumulate.
-    #[doc(hidden)]
     fn bounds(&self) -> Option<&Arc<Bounds>> {
         None
     }

@@ -103,7 +103,7 @@ pub async fn require<M: Member>(member: &M, context: &CallContext) -> Result<(),
 }
 
 /// Requires a user with the root role, if auth is enabled.
-pub async fn administrate<M: Member>(member: &M, context: &CallContext) -> Result<(), Error> {
+pub(crate) async fn administrate<M: Member>(member: &M, context: &CallContext) -> Result<(), Error> {
     if !member.shared().auth().is_enabled() {
         return Ok(());
     }
@@ -112,7 +112,7 @@ pub async fn administrate<M: Member>(member: &M, context: &CallContext) -> Resul
 }
 
 /// Like [`administrate`], but also admits a caller in recovery mode. Only methods of the Auth service use this check.
-pub async fn administrate_users<M: Member>(member: &M, context: &CallContext) -> Result<(), Error> {
+pub(crate) async fn administrate_users<M: Member>(member: &M, context: &CallContext) -> Result<(), Error> {
     if recovering(member, context)?.is_some() {
         return Ok(());
     }

@@ -62,7 +62,6 @@ const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
 const RELEASES_PER_CLIENT: u32 = 5;
 
 /// Whether a member is isolated.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Isolation {
     isolated: Phase,

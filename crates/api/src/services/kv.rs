@@ -51,7 +51,7 @@ pub struct RangeReply {
 
 impl RangeReply {
     /// Decodes the reply into a message. Fails if a stored record is corrupt.
-    pub fn into_message(self) -> Result<pb::RangeResponse, Error> {
+    pub(crate) fn into_message(self) -> Result<pb::RangeResponse, Error> {
         let kvs = self.decode_kvs()?;
         Ok(pb::RangeResponse { header: self.header, kvs, more: self.more, count: self.count })
     }
@@ -532,7 +532,7 @@ pub async fn put<M: Member>(
 }
 
 /// Validates a put and builds its Raft request.
-pub async fn begin_put<M: Member>(
+pub(crate) async fn begin_put<M: Member>(
     member: &M,
     context: &CallContext,
     request: pb::PutRequest,
@@ -545,7 +545,7 @@ pub async fn begin_put<M: Member>(
 }
 
 /// Builds the response to a put that has been applied.
-pub fn put_response<M: Member>(member: &M, reply: Reply) -> Result<pb::PutResponse, Error> {
+pub(crate) fn put_response<M: Member>(member: &M, reply: Reply) -> Result<pb::PutResponse, Error> {
     let Reply::Put(mut response) = reply else { return Err(unexpected(&reply)) };
     member.complete(&mut response.header);
     Ok(response)
@@ -599,7 +599,7 @@ pub(super) async fn txn_without_delay<M: Member>(
 }
 
 /// Validates a transaction and builds its Raft request. A read-only transaction is executed immediately instead.
-pub async fn begin_txn<M: Member>(
+pub(crate) async fn begin_txn<M: Member>(
     member: &M,
     context: &CallContext,
     request: pb::TxnRequest,
@@ -630,7 +630,7 @@ pub(super) async fn begin_reserved_txn<M: Member>(
 }
 
 /// Builds the response to a transaction that has been executed.
-pub fn txn_response<M: Member>(member: &M, reply: Reply) -> Result<pb::TxnResponse, Error> {
+pub(crate) fn txn_response<M: Member>(member: &M, reply: Reply) -> Result<pb::TxnResponse, Error> {
     let Reply::Txn(mut response) = reply else { return Err(unexpected(&reply)) };
     member.complete(&mut response.header);
     check_len(&response)?;

@@ -32,6 +32,5 @@ pub mod watch;
 mod watch_access;
 
 pub use dispatch::EtcdService;
-#[doc(hidden)]
 pub use isolation::Isolation;
 pub use passwords::Passwords;

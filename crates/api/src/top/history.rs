@@ -23,7 +23,7 @@ pub(super) struct History(BTreeMap<u64, Interval>);
 
 impl History {
     /// Returns the tables to which the counts of `second` are added.
-    pub fn tables_of(&mut self, second: u64) -> &mut Tables {
+    pub(crate) fn tables_of(&mut self, second: u64) -> &mut Tables {
         let containing = self.0.range(..=second).next_back().filter(|(_, interval)| second < interval.end);
         let start = containing.map_or(second, |(start, _)| *start);
         if containing.is_none() {

@@ -146,7 +146,7 @@ impl Account {
     }
 
     /// Counts the failure of a call whose tab has been settled.
-    pub fn count_error(&self, method: u8, labels: Labels) {
+    pub(crate) fn count_error(&self, method: u8, labels: Labels) {
         let prefix = if labels.prefix == RowId::NONE { RowId::UNNAMED } else { labels.prefix };
         with_meter(|meter| {
             self.add(meter, method, Labels { prefix, ..labels }, &Counts { errors: 1, ..Counts::ZERO })
@@ -365,7 +365,7 @@ pub(crate) struct WatchOwner(pub Bytes);
 
 impl WatchOwner {
     /// Returns the owner of the call that is being polled. Its user must have been identified in the same poll.
-    pub fn of_current_call(address: Option<SocketAddr>, common_name: Option<&str>) -> Self {
+    pub(crate) fn of_current_call(address: Option<SocketAddr>, common_name: Option<&str>) -> Self {
         let address = address.map(address_name);
         let client = address.as_ref().map_or(&[][..], |address| address);
         let row = CURRENT.with_borrow(|tab| tab.labels.user);

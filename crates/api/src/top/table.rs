@@ -170,7 +170,7 @@ impl Table {
     }
 
     /// Adds to the row of `name`, or to [`RowId::OTHER`] if that is `None`.
-    pub fn add_named(&mut self, name: Option<&[u8]>, counts: &Counts) {
+    pub(crate) fn add_named(&mut self, name: Option<&[u8]>, counts: &Counts) {
         let id = name.map_or(RowId::OTHER, |name| self.row(name));
         self.add(id, counts);
     }
@@ -182,7 +182,7 @@ impl Table {
     }
 
     /// Moves all counts to `target`. The rows stay, so that their IDs remain valid.
-    pub fn drain_into(&mut self, target: &mut Self) {
+    pub(crate) fn drain_into(&mut self, target: &mut Self) {
         self.iter().for_each(|(name, counts)| target.add_named(name, counts));
         self.rows.iter_mut().for_each(|row| row.counts = Counts::ZERO);
     }
@@ -287,7 +287,7 @@ impl Default for Tables {
 }
 
 impl Tables {
-    pub fn drain_into(&mut self, target: &mut Self) {
+    pub(crate) fn drain_into(&mut self, target: &mut Self) {
         self.prefixes.drain_into(&mut target.prefixes);
         self.users.drain_into(&mut target.users);
         self.clients.drain_into(&mut target.clients);

@@ -76,7 +76,6 @@ impl SimpleTokens {
     }
 
     /// Returns whether there are more than `max_tokens` tokens, and this user has more than an equal share of that number.
-    #[doc(hidden)]
     pub fn has_too_many(&self, username: &str, max_tokens: usize) -> bool {
         let state = self.state.lock();
         state.tokens.len() > max_tokens
@@ -161,7 +160,7 @@ mod tests {
         assert_eq!(excess(105), [false; 4]);
         assert_eq!(excess(100), [true, true, false, false]);
 
-        tokens.forget_user("alice");
+        tokens.forget_user(b"alice");
         assert_eq!(excess(40), [false, true, false, false]);
 
         tokens.assign("bob", "later", 1, 3 * SECOND);
@@ -172,7 +171,7 @@ mod tests {
     fn tokens_are_invalidated_per_user() {
         let tokens = SimpleTokens::default();
         let (alice, bob) = (tokens.assign("alice", "a", 1, SECOND), tokens.assign("bob", "b", 2, SECOND));
-        tokens.forget_user("alice");
+        tokens.forget_user(b"alice");
         assert_eq!(
             (tokens.user_of(&alice, SECOND), tokens.user_of(&bob, SECOND).as_deref()),
             (None, Some("bob"))

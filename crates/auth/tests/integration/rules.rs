@@ -282,7 +282,7 @@ fn permission_checks_return_the_errors_of_etcd() {
     let who = |username: &str, revision| Identity { username: username.to_owned(), revision };
     let now = store.revision();
     assert_eq!(now, 4, "enabling does not increment the revision");
-    assert_eq!(store.may_read(&Identity::default(), b"a", b""), Err(AuthError::UserEmpty));
+    assert_eq!(store.may_read(&<Identity>::default(), b"a", b""), Err(AuthError::UserEmpty));
     assert_eq!(store.may_read(&who("root", now - 1), b"a", b""), Err(AuthError::OldRevision));
     assert_eq!(store.may_read(&who("nobody", now), b"a", b""), Err(AuthError::PermissionDenied));
     assert_eq!(store.may_read(&who("root", now), b"\0", b"\0"), Ok(()));
@@ -321,8 +321,8 @@ fn the_first_permission_of_a_key_is_the_one_that_a_grant_changes() {
 fn plaintext_passwords_from_old_entries_are_hashed_deterministically() {
     let mut store = AuthStore::default();
     let add = |name: &str, password: &str, hashed: &str| pb::InternalUserAddRequest {
-        name: name.into(),
-        password: password.into(),
+        name: name.to_owned().into(),
+        password: password.to_owned().into(),
         hashed_password: hashed.into(),
         ..Default::default()
     };
@@ -346,7 +346,7 @@ fn names_fit_into_the_database() {
         let options = Some(authpb::UserAddOptions { no_password: true });
         let user =
             pb::InternalUserAddRequest { name: "u".repeat(length).into(), options, ..Default::default() };
-        let results = [store.user_add(&user, LEGACY), store.role_add(&"r".repeat(length))];
+        let results = [store.user_add(&user, LEGACY), store.role_add("r".repeat(length))];
         results.map(|result| result.map(|done| done.records.iter().map(|record| record.key.len()).max()))
     };
     assert_eq!(add(32_768), [Ok(Some(32_768)), Ok(Some(32_768))]);

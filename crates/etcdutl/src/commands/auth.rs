@@ -359,7 +359,7 @@ mod tests {
         let root = User {
             name: ROOT.into(),
             password: "old".into(),
-            roles: vec!["reader".to_owned()],
+            roles: vec!["reader".into()],
             options: Some(UserAddOptions { no_password: true }),
         };
         tx.create_bucket_if_missing(b"authUsers").unwrap().put(b"root", &root.encode_to_vec()).unwrap();
@@ -388,8 +388,11 @@ mod tests {
     fn with_unapplied(user: &str, mut request: pb::InternalRaftRequest) -> SimDisk {
         let disk = with_auth(1);
         reset_root(Arc::new(disk.clone()), &member(), "old", timeout()).unwrap();
-        request.header =
-            Some(pb::RequestHeader { id: 1, username: user.into(), auth_revision: revision(&disk) });
+        request.header = Some(pb::RequestHeader {
+            id: 1,
+            username: user.to_owned().into(),
+            auth_revision: revision(&disk),
+        });
 
         let (mut log, _) =
             wal::Wal::open(Arc::new(disk.clone()), &member().wal_dir, LogPosition::default(), SMALL).unwrap();

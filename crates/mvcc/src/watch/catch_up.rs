@@ -119,7 +119,6 @@ impl HubWorker {
 
     /// Cancels a watcher, as if its revision were compacted, if the events of one revision and their previous values
     /// exceed `bytes`. This takes effect only together with [`HubWorker::limit_catch_up`].
-    #[doc(hidden)]
     pub fn limit_revision(&mut self, bytes: usize) {
         self.catch_up.max_revision_bytes = Some(bytes);
     }

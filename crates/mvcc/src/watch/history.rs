@@ -21,7 +21,6 @@ pub enum HistoryError {
 }
 
 /// The result of [`History::scan`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Scanned {
     /// All wanted events up to the revision `to`, and possibly others.
@@ -66,7 +65,6 @@ pub trait History: Send + Sync + 'static {
 
     /// Like [`History::changes_within`], but may leave out the events of keys that are not wanted. They still count
     /// towards the limits.
-    #[doc(hidden)]
     fn scan(
         &self,
         from: i64,
@@ -98,25 +96,21 @@ pub trait History: Send + Sync + 'static {
     }
 
     /// Returns the encoded `KeyValue` that the key of `event` had before the event's transaction.
-    #[doc(hidden)]
     fn previous_record(&self, event: &Event) -> Result<Option<Bytes>, HistoryError> {
         self.try_record_at(&event.key, event.revision.main - 1)
     }
 
     /// Returns the length of [`History::record_at`], or 0 if there is no record.
-    #[doc(hidden)]
     fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
         self.record_at(key, revision).map_or(0, |record| record.len())
     }
 
     /// Returns whether reading a record is likely to wait for the disk.
-    #[doc(hidden)]
     fn is_cold(&self) -> bool {
         false
     }
 
     /// Brings the previous values of these events into the page cache, with overlapping reads.
-    #[doc(hidden)]
     fn load_previous(&self, _events: &[&Event]) {}
 }
 

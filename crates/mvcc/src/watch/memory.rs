@@ -14,17 +14,14 @@ use super::worker::{HubWorker, RETRY_INTERVAL};
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 
 /// A value that does its work when it is dropped.
-#[doc(hidden)]
 pub trait Guard: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {}
 
 impl<T: Debug + Send + Sync + UnwindSafe + RefUnwindSafe> Guard for T {}
 
 /// Returns a batch's memory to the budget when it is dropped.
-#[doc(hidden)]
 pub type Charge = Box<dyn Guard>;
 
 /// How soon a client is expected to free the memory of a batch.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
     /// It read its last large events promptly.
@@ -87,7 +84,6 @@ impl Memory {
 
 impl Outgoing {
     /// Returns whether this response is charged to the memory budget.
-    #[doc(hidden)]
     pub fn is_charged(&self) -> bool {
         matches!(self, Self::Events { batch, .. } if batch.charge.get().is_some())
     }
@@ -95,7 +91,6 @@ impl Outgoing {
 
 impl HubWorker {
     /// Queues a large batch only if `admit` returns a charge for its kind of client and its size.
-    #[doc(hidden)]
     pub fn charge_batches_by_reader(
         &mut self,
         admit: impl Fn(Reader, usize) -> Option<Charge> + Send + Sync + 'static,

@@ -45,11 +45,9 @@ mod window;
 mod worker;
 
 pub use batch::Batch;
-#[doc(hidden)]
 pub use history::Scanned;
 pub use history::{History, HistoryError};
 pub use hub::{Hub, HubStats, WatcherSample};
-#[doc(hidden)]
 pub use memory::{Charge, Reader};
 pub use stream::Stream;
 pub use worker::{HubWorker, Step};

@@ -280,13 +280,11 @@ impl Stream {
 
     /// Records whether the client read its last charged events promptly. Such a client falls behind only in a burst, and
     /// does not compete for memory with those that lag.
-    #[doc(hidden)]
     pub fn set_prompt(&self, is_prompt: bool) {
         *self.shared.is_prompt.lock() = Some(is_prompt);
     }
 
     /// Returns whether any waiting response is charged to the memory budget.
-    #[doc(hidden)]
     pub fn has_charged_events(&self) -> bool {
         self.shared.state.lock().queue.iter().any(Outgoing::is_charged)
     }
