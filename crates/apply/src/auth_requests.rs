@@ -184,10 +184,18 @@ impl Applier {
         let mut set = context.write_set();
         set.changes.extend(records.into_iter().map(to_change));
         self.backend.append(set);
+
+        if let Some(add) = &request.auth_user_add {
+            shared.note_added_user(&add.name, auth.revision());
+        }
         shared.publish(auth);
+        if let Some(delete) = &request.auth_user_delete {
+            shared.note_deleted_user(&delete.name);
+        }
         if let Some(user) = invalidated_user {
             shared.tokens.forget_user(user);
         }
+
         let reply = Applied::reply(Reply::AuthChange(self.header()));
         Some(Applied { note: Some(Box::new(note)), ..reply })
     }

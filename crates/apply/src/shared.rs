@@ -1,10 +1,12 @@
 //! The state that the applier updates and other threads read.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use auth::{AuthStore, Tokens};
+use bytes::Bytes;
 use lease::Lessor;
 use membership::Cluster;
 use parking_lot::{Mutex, RwLock};
@@ -133,6 +135,8 @@ pub struct Auth {
     revision: AtomicU64,
     generation: AtomicU64,
     store: RwLock<Arc<AuthStore>>,
+    /// The auth revision at which each existing user was added, if this process has applied that entry.
+    added_at: Mutex<BTreeMap<Bytes, u64>>,
     /// The token provider.
     pub tokens: Tokens,
 }
@@ -146,6 +150,7 @@ impl Default for Auth {
             revision: AtomicU64::new(0),
             generation: AtomicU64::new(0),
             store: RwLock::default(),
+            added_at: Mutex::default(),
             tokens: Tokens::default(),
         };
         auth.publish(store);
@@ -173,6 +178,20 @@ impl Auth {
     /// Returns the current users and roles.
     pub fn store(&self) -> Arc<AuthStore> {
         self.store.read().clone()
+    }
+
+    /// Returns whether this user was added after an auth revision, and so is not the one who had that name then.
+    pub fn was_added_after(&self, username: &str, revision: u64) -> bool {
+        self.added_at.lock().get(username.as_bytes()).is_some_and(|added_at| *added_at > revision)
+    }
+
+    /// Call this before publishing the store that has the new user.
+    pub(crate) fn note_added_user(&self, username: &[u8], revision: u64) {
+        self.added_at.lock().insert(Bytes::copy_from_slice(username), revision);
+    }
+
+    pub(crate) fn note_deleted_user(&self, username: &[u8]) {
+        self.added_at.lock().remove(username);
     }
 
     /// Publishes a new version of the auth store. A thread that sees the new revision or generation also sees the new

@@ -191,7 +191,7 @@ async fn follow_leaders<M: Member>(
     let mut user = StreamUser::of(member, context);
     let next_event = async |watcher: &mut Watcher, user: &StreamUser, responses: &mut Responses| {
         let event = or_gone(watcher.next(), responses).await?;
-        if user.may_read(&member.shared().auth().store(), &election) { Ok(event) } else { Err(access_lost()) }
+        if user.may_read(member.shared().auth(), &election) { Ok(event) } else { Err(access_lost()) }
     };
 
     loop {

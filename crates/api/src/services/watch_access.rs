@@ -3,13 +3,14 @@
 //! - The decision is made when there is an event to deliver. A quiet watcher therefore survives a permission that is
 //!   revoked and granted again, even if its stream has other events meanwhile.
 //! - Only the user's permissions count. The token is not checked again, so it may expire, and the password may change.
+//! - A user who is deleted and added again is another user, because the old password may have leaked.
 //! - The whole stream ends, with `Unavailable`. Go's client then creates all its watches again, and reports the refusal
 //!   of this one. It would hide the reason of a canceled watch.
 //! - The ranges are checked once after each change of the auth store. Until then, a delivery only compares a counter.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use auth::{AuthStore, Identity};
+use auth::Identity;
 use mvcc::watch::{Outgoing, WatchId};
 
 use super::access;
@@ -33,24 +34,31 @@ impl WatchedRange {
 pub(super) struct StreamUser {
     /// Empty if the user is unknown, as when the stream was opened without authentication.
     name: String,
+    /// The auth revision at which a permission check has first identified the user.
+    identified_at: Option<u64>,
 }
 
 impl StreamUser {
     /// Starts with the user of the caller's certificate, who is known even while authentication is disabled.
     pub(super) fn of<M: Member>(member: &M, context: &CallContext) -> Self {
         let name = access::certificate_user(member, context).filter(|_| context.token().is_none());
-        Self { name: name.unwrap_or_default().to_owned() }
+        Self { name: name.unwrap_or_default().to_owned(), identified_at: None }
     }
 
     /// Records whom a permission check has identified. A check without authentication identifies nobody.
     pub(super) fn identify(&mut self, who: Identity) {
         if !who.username.is_empty() {
             self.name = who.username;
+            self.identified_at.get_or_insert(who.revision);
         }
     }
 
-    pub(super) fn may_read(&self, store: &AuthStore, range: &WatchedRange) -> bool {
-        store.user_may_read(&self.name, &range.key, &range.range_end)
+    pub(super) fn may_read(&self, auth: &apply::Auth, range: &WatchedRange) -> bool {
+        let store = auth.store();
+        let is_replaced =
+            self.identified_at.is_some_and(|revision| auth.was_added_after(&self.name, revision));
+
+        !store.is_enabled() || (!is_replaced && store.user_may_read(&self.name, &range.key, &range.range_end))
     }
 }
 
@@ -121,9 +129,8 @@ impl StreamAccess {
 
     fn check_ranges(&mut self, auth: &apply::Auth) {
         self.generation = auth.generation();
-        let store = auth.store();
 
-        let forbidden = self.ranges.iter().filter(|(_, range)| !self.user.may_read(&store, range));
+        let forbidden = self.ranges.iter().filter(|(_, range)| !self.user.may_read(auth, range));
         self.denied = forbidden.map(|(id, _)| *id).collect();
     }
 
@@ -142,7 +149,7 @@ impl StreamAccess {
         let range = self.creating.pop_front().expect("each created watcher has been added");
 
         // The permission may have changed since the request was checked.
-        if !self.user.may_read(&auth.store(), &range) {
+        if !self.user.may_read(auth, &range) {
             self.denied.insert(id);
         }
         self.ranges.insert(id, range);

@@ -125,6 +125,21 @@ async fn a_quiet_watch_survives_a_permission_that_is_granted_again() {
 }
 
 #[tokio::test]
+async fn a_quiet_watch_does_not_pass_to_a_new_user_of_the_same_name() {
+    let (fixture, client) = fixture(CompatVersion::V3_7).await;
+    let mut stream = Stream::watch(&client, Some(&login(&client, "u").await), &["a"]).await;
+
+    apply(&fixture, delete_user);
+    let add = pb::AuthUserAddRequest { name: "u".into(), password: "new".into(), ..Default::default() };
+    apply(&fixture, |request| request.auth_user_add = Some(add.into()));
+    let role = pb::AuthUserGrantRoleRequest { user: "u".into(), role: "r".into() };
+    apply(&fixture, |request| request.auth_user_grant_role = Some(role.into()));
+
+    put(&fixture, "a");
+    stream.expect_end().await;
+}
+
+#[tokio::test]
 async fn a_watch_outlives_its_token_its_password_and_other_users() {
     let (fixture, client) = fixture(CompatVersion::V3_7).await;
     let token = login(&client, "u").await;
