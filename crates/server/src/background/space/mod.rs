@@ -160,6 +160,10 @@ struct Task {
     others: Others,
     tracker: SpaceTracker,
     takeover: AlarmTakeover,
+    /// The revision when this member had caught up after its start.
+    first_revision: i64,
+    /// Whether a write has been applied since then, or NOSPACE has kept clients from writing.
+    has_writers: bool,
     /// The revision of the last compaction that this member proposed.
     compacted: i64,
     /// The last logged reason why history is not compacted.
@@ -194,6 +198,8 @@ impl Task {
                 ..SpaceTracker::default()
             },
             takeover: AlarmTakeover::new(alarms.iter().map(raised_by)),
+            first_revision: node.parts().store.current_revision(),
+            has_writers: false,
             compacted: 0,
             explained: None,
             member_dir,
@@ -216,7 +222,10 @@ impl Task {
         let is_quarantined = node.progress().health.is_quarantined();
         self.policy.set_quarantined(is_quarantined);
         let revision = node.parts().store.current_revision();
-        self.policy.set_kubernetes(node.parts().store.meta(KUBERNETES_KEY, revision).is_some());
+        // No API server discards the history of a copy that was restored only to be read.
+        self.has_writers |= revision > self.first_revision || !nospace_alarms(&node).is_empty();
+        self.policy
+            .set_kubernetes(self.has_writers && node.parts().store.meta(KUBERNETES_KEY, revision).is_some());
         self.policy.observe(now, quota, in_use, revision);
 
         let Needs { is_stuck, is_in_charge, to_disarm } = self.needs(now, used);
