@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use types::MemberId;
 
 use super::{Node, damage, lanes};
+use crate::config::url::Url;
 use crate::driver::Input;
 use crate::log;
 use crate::observe::changes;
@@ -31,6 +32,7 @@ impl Node {
     /// The change would endanger the quorum, is invalid, or got no answer.
     pub async fn change_members(&self, change: ConfChange) -> Result<(), Error> {
         self.check_disk()?;
+        self.check_applicable(&change)?;
         self.check_quorum(&change)?;
         self.check_snapshot_source(&change).await?;
 
@@ -46,6 +48,22 @@ impl Node {
             "raft-conf-change" => encoded.r#type().as_str_name(), "raft-conf-change-node-id" => change.member_id());
         answer.result.map_err(Error::from)?;
         Ok(())
+    }
+
+    /// Refuses a change that would stop the members that apply it, whatever `--strict-reconfig-check` says.
+    fn check_applicable(&self, change: &ConfChange) -> Result<(), Error> {
+        match change {
+            // Every etcd member panics if Go cannot parse a peer URL.
+            ConfChange::Add(member) | ConfChange::UpdatePeerUrls(member)
+                if member.peer_urls.iter().any(|url| Url::parse_address(url).is_err()) =>
+            {
+                Err(Error::MemberBadUrls)
+            }
+            ConfChange::Remove(id) if self.shared().cluster().voters().all(|voter| voter.id == *id) => {
+                Err(Error::MemberNotEnoughStarted)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Refuses a voter that would count towards the quorum, but could never receive a snapshot.

@@ -16,7 +16,8 @@ const NAMES: &[&[u8]] = &[b"one", b"one", b"one", b"two", b"two", b"j\xc3\xbcrge
 const NOT_UTF8: &[&[u8]] = &[b"j\xfcrgen", b"j\xe4rgen", b"\xe2\x82"];
 const NUMBERS: &[i64] = &[0, 0, 0, 1, 1, 2, 2, 3, 5, 300, -1, i64::MAX, i64::MIN];
 /// A Unix socket, so that no member calls another host.
-const PEER_URLS: &[&[u8]] = &[b"unix://absent:1", b"unix://absent:2", b"unix://\xfc:3", b""];
+const PEER_URLS: &[&[u8]] =
+    &[b"unix://absent:1", b"unix://absent:2", b"unix://\xfc:3", b"unix://a b:4", b"unix://%:5", b""];
 /// The password of every user.
 pub const PASSWORD: &str = "password";
 

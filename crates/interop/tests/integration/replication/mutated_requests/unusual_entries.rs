@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use interop::block_on;
-use interop::cluster::{Cluster, ask, ctl};
+use interop::cluster::{Cluster, ctl, status};
 use interop::member::Member;
 use interop::programs::{retcd_binary, subject, subject_as, upstream};
 use interop::utl::Utl;
@@ -140,6 +140,10 @@ fn requests_that_would_stop_other_members_are_not_proposed() -> anyhow::Result<(
     let success = vec![operation(Request::RequestDeleteRange(delete_all)), operation(keep_value.into())];
     let unknown_alarm = pb::AlarmRequest { action: 1, member_id: 1, alarm: 9 };
 
+    let member = Member::start(&subject(), &[FLAGS, &["--strict-reconfig-check=false"]].concat())?;
+    let id = status(&member)?.header.unwrap_or_default().member_id;
+    let only_voter = pb::MemberRemoveRequest { id }.encode_to_vec();
+
     let refused = [
         ("KV/Txn", nest(txn_with(&put("k")), 49), "nested at most 48 levels"),
         ("KV/Txn", nest(Vec::new(), 5000), "nested at most 48 levels"),
@@ -148,12 +152,17 @@ fn requests_that_would_stop_other_members_are_not_proposed() -> anyhow::Result<(
         ("Auth/UserAdd", delimited(1, &[b'x'; 32_769]), "invalid auth management"),
         ("Auth/RoleAdd", delimited(1, &[b'x'; 32_769]), "invalid auth management"),
         ("Maintenance/Alarm", unknown_alarm.encode_to_vec(), "unknown alarm type"),
+        ("Cluster/MemberAdd", delimited(1, b"unix://a b:1"), "URLs are invalid"),
+        ("Cluster/MemberAdd", delimited(1, b"http://user:50%@127.0.0.1:1"), "URLs are invalid"),
+        (
+            "Cluster/MemberUpdate",
+            [only_voter.clone(), delimited(2, b"unix://a\n:1")].concat(),
+            "URLs are invalid",
+        ),
+        ("Cluster/MemberRemove", only_voter, "not enough started members"),
     ];
 
-    let member = Member::start(&subject(), FLAGS)?;
-    let last_index = || {
-        anyhow::Ok(ask::<pb::StatusResponse>(&member, "/etcdserverpb.Maintenance/Status", &())?.raft_index)
-    };
+    let last_index = || anyhow::Ok(status(&member)?.raft_index);
     let send = |name: &str, request: &[u8]| {
         block_on(async {
             Connection::open(&member).await?.send(&format!("/etcdserverpb.{name}"), None, request).await
