@@ -23,6 +23,10 @@ use crate::range;
 /// is compacted while it runs.
 const MAX_ATTEMPTS: usize = 10;
 
+/// A compare reads its range in pages, because every member evaluates it and the range may be larger than its memory.
+const RECORDS_PER_PAGE: i64 = 8;
+const KEYS_PER_PAGE: i64 = 1024;
+
 /// Read access to the store, for compares and validation.
 pub(crate) trait View {
     fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError>;
@@ -98,15 +102,30 @@ fn holds(view: &impl View, compare: &pb::Compare) -> Result<bool, ReadError> {
         };
         return Ok(record_satisfies(compare, &kv));
     }
+
     let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
-    let found = view.range(&RangeQuery::new(range))?;
-    if found.kvs.is_empty() {
+    let mut query = RangeQuery {
+        limit: if needs_record { RECORDS_PER_PAGE } else { KEYS_PER_PAGE },
+        without_total: true,
+        keys_only: !needs_record,
+        keys_only_from_index: !needs_record,
+        ..RangeQuery::new(range)
+    };
+
+    let mut page = view.range(&query)?.kvs.decode()?;
+    if page.is_empty() {
         // No key exists in the range. A comparison of the value always fails in that case, because a request cannot
         // express "no value". The version, the revisions and the lease are treated as 0.
         let default = mvccpb::KeyValue::default();
         return Ok(target != Ok(CompareTarget::Value) && record_satisfies(compare, &default));
     }
-    Ok(found.kvs.decode()?.iter().all(|kv| record_satisfies(compare, kv)))
+
+    while page.iter().all(|kv| record_satisfies(compare, kv)) {
+        let Some(last) = page.get(query.limit as usize - 1) else { return Ok(true) };
+        query.range = KeyRange::from_wire([&last.key[..], b"\0"].concat().into(), compare.range_end.clone());
+        page = view.range(&query)?.kvs.decode()?;
+    }
+    Ok(false)
 }
 
 /// Evaluates a compare for one key-value pair. If the request sets the operand for a different target (for example a

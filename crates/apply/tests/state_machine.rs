@@ -185,6 +185,42 @@ fn transactions_compare_the_past_and_see_their_own_writes() {
 }
 
 #[test]
+fn a_compare_sees_every_key_of_a_long_range() {
+    use pb::compare::{CompareTarget, TargetUnion};
+    const KEYS: usize = 2048;
+
+    let mut machine = Machine::new(Quota::Off);
+    let put_number = |number, value| pb::PutRequest { key: format!("k{number:04}").into(), ..put("", value) };
+    let success = (0..KEYS).map(|number| op(put_number(number, "same").into())).collect();
+    machine.txn(pb::TxnRequest { success, ..Default::default() }).unwrap();
+
+    let holds = |machine: &mut Machine, first: usize, range_end: &'static str| {
+        let targets = [
+            (CompareTarget::Value, TargetUnion::Value("same".into())),
+            (CompareTarget::Version, TargetUnion::Version(1)),
+        ];
+        targets.map(|(target, wanted)| {
+            let compare = pb::Compare {
+                key: format!("k{first:04}").into(),
+                range_end: range_end.into(),
+                target: target.into(),
+                target_union: Some(wanted),
+                ..Default::default()
+            };
+            machine.txn(pb::TxnRequest { compare: vec![compare], ..Default::default() }).unwrap().succeeded
+        })
+    };
+    assert_eq!(holds(&mut machine, 0, "\0"), [true; 2]);
+
+    machine.put(put_number(KEYS - 1, "other"));
+    // The changed key is the last one of a page, the first one, and in the middle.
+    for first in [0, 1023, 5] {
+        assert_eq!(holds(&mut machine, first, "l"), [false; 2]);
+        assert_eq!(holds(&mut machine, first, "k2047"), [true; 2]);
+    }
+}
+
+#[test]
 fn a_transaction_that_fails_its_checks_has_no_effect() {
     let mut machine = Machine::new(Quota::Off);
     machine.put(put("a", "1"));

@@ -24,6 +24,7 @@ use gotext::quote;
 use http2::Head;
 use http2::server::Request;
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::admission;
@@ -33,7 +34,7 @@ use super::budget::{Permit, SMALL_DECODED_BYTES};
 use super::half_closed::ClientEof;
 use super::handle::ConnectionHandle;
 use super::inner::InnerCall;
-use super::message::{Accept, Answer, MessageReader, decode};
+use super::message::{Accept, Answer, MessageReader, decode, unmarshalling_failed};
 use super::metadata::{CallContext, parse_timeout};
 use super::metrics::MethodId;
 use super::observe::{Notes, ObservedCall};
@@ -186,11 +187,9 @@ impl Call {
     }
 
     fn begin_boxed(self, method: MethodId, on_cancel: OnCancel, handler: UnaryHandler) {
-        begin(
-            self.run_unary(method, on_cancel, unmeasured, move |message, context| {
-                Ok(handler(message, context))
-            }),
-        );
+        begin(self.run_unary(method, on_cancel, measure_texts, move |message, context| {
+            Ok(handler(message, context))
+        }));
     }
 
     /// Reads the request, runs the future that `start` makes of it, and responds.
@@ -374,6 +373,21 @@ impl<F: FnOnce(&[u8]) -> Result<usize, Status> + 'static> Measure for F {}
 /// The [`Measure`] of a request that takes no more memory than its size suggests.
 pub(crate) fn unmeasured(_: &[u8]) -> Result<usize, Status> {
     Ok(0)
+}
+
+/// The [`Measure`] of a request that may have a list of texts, such as peer URLs. An empty one takes two bytes when encoded.
+fn measure_texts(mut message: &[u8]) -> Result<usize, Status> {
+    // The list may have twice the capacity that it needs, and the record in the server log has a copy.
+    const BYTES_PER_FIELD: usize = 3 * size_of::<String>();
+
+    let mut bytes = 0;
+    while !message.is_empty() {
+        let (number, wire_type) = decode_key(&mut message).map_err(unmarshalling_failed)?;
+        skip_field(wire_type, number, &mut message, DecodeContext::default())
+            .map_err(unmarshalling_failed)?;
+        bytes += BYTES_PER_FIELD;
+    }
+    Ok(bytes)
 }
 
 fn box_unary<Req, Res, H>(handler: H) -> UnaryHandler

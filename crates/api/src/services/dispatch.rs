@@ -207,7 +207,7 @@ impl<M: Member> EtcdService<M> {
                 Begun::Answered(response) => return Ok(Eventually::Now(response)),
                 Begun::Entry(request) => request,
             };
-            let permit = reserving::before_write(member, &request).await;
+            let permit = reserving::before_write(member, &request).await.map_err(|error| error.status())?;
             let action = Action::of_write(member, &context, &request);
             let reservation = match prefix_quotas::admit(member, &context, &request).await {
                 Ok(reservation) => reservation,

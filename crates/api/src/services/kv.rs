@@ -509,7 +509,7 @@ async fn propose_without_delay<M: Member>(
     context: &CallContext,
     request: pb::InternalRaftRequest,
 ) -> Result<(Reply, Option<Permit>), Error> {
-    let permit = reserving::before_write(member, &request).await;
+    let permit = reserving::before_write(member, &request).await?;
     let action = Action::of_write(member, context, &request);
 
     let outcome = match prefix_quotas::admit(member, context, &request).await {

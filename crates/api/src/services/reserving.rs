@@ -137,18 +137,29 @@ pub(super) async fn reread<M: Member, R: Message>(
 }
 
 /// Waits for the memory of the stored values that a write will return. Once it is proposed, it can no longer wait.
-pub(super) async fn before_write<M: Member>(member: &M, request: &pb::InternalRaftRequest) -> Option<Permit> {
-    let budget = member.budget()?;
+///
+/// # Errors
+/// Fails if those values would exceed the memory limit. With `ignore_value`, every member would have to load them.
+pub(super) async fn before_write<M: Member>(
+    member: &M,
+    request: &pb::InternalRaftRequest,
+) -> Result<Option<Permit>, Error> {
+    let Some(budget) = member.budget() else { return Ok(None) };
     let stored = StoredBytes(member);
     let bytes = request.put.as_ref().map_or(0, |put| stored.of_put(put))
         + request.delete_range.as_ref().map_or(0, |delete| stored.of_delete(delete))
         + request.txn.as_ref().map_or(0, |txn| stored.of_txn(txn));
 
     if bytes <= SMALL_RESPONSE_BYTES {
-        return None;
+        return Ok(None);
     }
+    if !budget.is_soft() && member.bounds().is_some_and(|bounds| bytes > bounds.limit_bytes() / WHOLE_DIVISOR)
+    {
+        return Err(Error::RequestTooLarge);
+    }
+
     // The apply thread reads the values, and a worker encodes a second copy.
-    Some(Box::pin(budget.take(Transfer::Response, 2 * bytes)).await)
+    Ok(Some(Box::pin(budget.take(Transfer::Response, 2 * bytes)).await))
 }
 
 /// Estimates what a write reads from the store. Of a range, only the start key is counted.

@@ -7,8 +7,11 @@ use interop::block_on;
 use interop::cluster::{Cluster, ask, eventually, hash, status};
 use interop::member::Member;
 use interop::programs::subject;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{PutResponse, RequestOp, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{
+    Compare, MemberAddRequest, PutRequest, PutResponse, RequestOp, TxnRequest, TxnResponse,
+};
 
 use crate::support::said;
 
@@ -72,6 +75,46 @@ fn transactions_with_very_many_operations_are_refused_before_they_are_decoded() 
     }
     let used = anonymous_bytes(&member)?;
     ensure!(used < 40 * MIB, "the member uses {used} bytes");
+    Ok(())
+}
+
+#[test]
+fn small_requests_that_touch_more_data_than_the_limit_do_not_load_them() -> anyhow::Result<()> {
+    const TXN: &str = "/etcdserverpb.KV/Txn";
+
+    let member = Member::start(&subject(), &["--memory-limit=64MiB", LONG_TIMEOUT])?;
+    let keys: Vec<_> = (0..80).map(|number| format!("key{number}")).collect();
+    for key in &keys {
+        ask::<PutResponse>(&member, PUT, &heavy::put(key.clone(), 1_000_000))?;
+    }
+
+    let keep_value = |key: &String| {
+        let put = PutRequest { key: key.clone().into(), ignore_value: true, ..Default::default() };
+        RequestOp { request: Some(put.into()) }
+    };
+    let rewrite = TxnRequest { success: keys.iter().map(keep_value).collect(), ..Default::default() };
+    let outcome = ask::<TxnResponse>(&member, TXN, &rewrite);
+    ensure!(outcome.is_err_and(|error| error.to_string().contains("request is too large")));
+
+    let urls = MemberAddRequest { peer_ur_ls: vec![String::new(); 700_000], is_learner: true };
+    let outcome = ask::<()>(&member, "/etcdserverpb.Cluster/MemberAdd", &urls);
+    ensure!(outcome.is_err_and(|error| error.to_string().contains("request is too large")));
+
+    for target in [CompareTarget::Mod, CompareTarget::Value] {
+        let compare = Compare {
+            key: "key".into(),
+            range_end: "kez".into(),
+            target: target.into(),
+            result: CompareResult::Greater.into(),
+            target_union: None,
+        };
+        let txn = TxnRequest { compare: vec![compare], ..Default::default() };
+        ensure!(ask::<TxnResponse>(&member, TXN, &txn)?.succeeded);
+    }
+
+    // Freed memory is returned only in the background, so this is close to the peak.
+    let used = anonymous_bytes(&member)?;
+    ensure!(used < 80 * MIB, "the member uses {used} bytes");
     Ok(())
 }
 
