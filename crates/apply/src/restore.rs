@@ -219,7 +219,7 @@ impl Applier {
         let auth = auth(&view)?;
         let lost = self.shared.lessor.lock().restore(leases(&view)?, attachments);
         self.shared.change_alarms(|active| *active = alarms);
-        self.shared.auth().publish(auth);
+        self.shared.auth().publish_received(auth);
         Ok(lost)
     }
 }

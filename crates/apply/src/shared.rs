@@ -194,6 +194,24 @@ impl Auth {
         self.added_at.lock().remove(username);
     }
 
+    /// Publishes the store of a snapshot. A user with another password may have been deleted and added in the entries that
+    /// this member has missed, so the tokens and watches of the old password must not pass to that user.
+    pub(crate) fn publish_received(&self, store: AuthStore) {
+        let old = self.store();
+        let password =
+            |store: &AuthStore, name: &Bytes| store.user(name).map(|user| user.password_hash.clone());
+
+        for user in store.users().filter(|user| password(&old, &user.name) != password(&store, &user.name)) {
+            self.note_added_user(&user.name, store.revision());
+        }
+        for user in old.users().filter(|user| password(&old, &user.name) != password(&store, &user.name)) {
+            self.tokens.forget_user(&user.name);
+        }
+        self.added_at.lock().retain(|name, _| store.user(name).is_some());
+
+        self.publish(store);
+    }
+
     /// Publishes a new version of the auth store. A thread that sees the new revision or generation also sees the new
     /// store.
     pub(crate) fn publish(&self, store: AuthStore) {
@@ -205,5 +223,43 @@ impl Auth {
         if !enabled {
             self.tokens.forget_all();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use auth::{User, encode_enabled, encode_revision};
+    use backend::schema::{AUTH_ENABLED, AUTH_REVISION};
+
+    use super::*;
+
+    fn store(revision: u64, passwords: [(&'static str, &'static str); 2]) -> AuthStore {
+        let users = passwords.map(|(name, hash)| {
+            let user = User { name: name.into(), password_hash: hash.into(), ..User::default() };
+            (user.name.clone(), user.encode())
+        });
+        AuthStore::load(
+            [(AUTH_REVISION.into(), encode_revision(revision)), (AUTH_ENABLED.into(), encode_enabled(true))],
+            users,
+            [],
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_snapshot_ends_the_logins_of_a_user_with_another_password() {
+        let auth = Auth::default();
+        auth.publish(store(5, [("alice", "leaked"), ("bob", "same")]));
+        let tokens = ["alice", "bob"].map(|name| auth.tokens.assign(name, name, 1, Duration::ZERO));
+
+        auth.publish_received(store(9, [("alice", "new"), ("bob", "same")]));
+
+        let is_valid =
+            |token: String| auth.tokens.identify(&token, 9, Duration::ZERO, Duration::ZERO).is_ok();
+        assert_eq!(tokens.map(is_valid), [false, true]);
+        assert_eq!(["alice", "bob"].map(|name| auth.was_added_after(name, 5)), [true, false]);
+        assert!(!auth.was_added_after("alice", 9));
     }
 }
