@@ -162,8 +162,8 @@ struct Task {
     takeover: AlarmTakeover,
     /// The revision when this member had caught up after its start.
     first_revision: i64,
-    /// Whether a write has been applied since then, or NOSPACE has kept clients from writing.
-    has_writers: bool,
+    /// Whether [`KUBERNETES_KEY`] has been written since then, or NOSPACE has prevented that.
+    may_have_api_server: bool,
     /// The revision of the last compaction that this member proposed.
     compacted: i64,
     /// The last logged reason why history is not compacted.
@@ -199,7 +199,7 @@ impl Task {
             },
             takeover: AlarmTakeover::new(alarms.iter().map(raised_by)),
             first_revision: node.parts().store.current_revision(),
-            has_writers: false,
+            may_have_api_server: false,
             compacted: 0,
             explained: None,
             member_dir,
@@ -222,10 +222,12 @@ impl Task {
         let is_quarantined = node.progress().health.is_quarantined();
         self.policy.set_quarantined(is_quarantined);
         let revision = node.parts().store.current_revision();
+
         // No API server discards the history of a copy that was restored only to be read.
-        self.has_writers |= revision > self.first_revision || !nospace_alarms(&node).is_empty();
-        self.policy
-            .set_kubernetes(self.has_writers && node.parts().store.meta(KUBERNETES_KEY, revision).is_some());
+        let key = node.parts().store.meta(KUBERNETES_KEY, revision);
+        let is_written = key.as_ref().is_some_and(|key| key.mod_revision > self.first_revision);
+        self.may_have_api_server |= is_written || !nospace_alarms(&node).is_empty();
+        self.policy.set_kubernetes(key.is_some() && self.may_have_api_server);
         self.policy.observe(now, quota, in_use, revision);
 
         let Needs { is_stuck, is_in_charge, to_disarm } = self.needs(now, used);
