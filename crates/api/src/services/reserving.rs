@@ -10,6 +10,7 @@ use apply::ReadTxnError;
 use apply::range::MOST_BYTES;
 use mvcc::watch::History;
 use mvcc::{RangeQuery, RangeResult, ReadError, UnreadRange};
+use pb::request_op::Request;
 use prost::Message;
 use proto::etcdserverpb as pb;
 
@@ -139,23 +140,28 @@ pub(super) async fn reread<M: Member, R: Message>(
 /// Waits for the memory of the stored values that a write will return. Once it is proposed, it can no longer wait.
 ///
 /// # Errors
-/// Fails if those values would exceed the memory limit. With `ignore_value`, every member would have to load them.
+/// Fails if the values that a transaction keeps with `ignore_value` are too large, because every member loads them.
 pub(super) async fn before_write<M: Member>(
     member: &M,
     request: &pb::InternalRaftRequest,
 ) -> Result<Option<Permit>, Error> {
     let Some(budget) = member.budget() else { return Ok(None) };
     let stored = StoredBytes(member);
+
+    if let Some(txn) = &request.txn
+        && let Some(bounds) = member.bounds()
+        && !budget.is_soft()
+        && stored.kept_by(txn) > bounds.limit_bytes() / WHOLE_DIVISOR
+    {
+        return Err(Error::RequestTooLarge);
+    }
+
     let bytes = request.put.as_ref().map_or(0, |put| stored.of_put(put))
         + request.delete_range.as_ref().map_or(0, |delete| stored.of_delete(delete))
         + request.txn.as_ref().map_or(0, |txn| stored.of_txn(txn));
 
     if bytes <= SMALL_RESPONSE_BYTES {
         return Ok(None);
-    }
-    if !budget.is_soft() && member.bounds().is_some_and(|bounds| bytes > bounds.limit_bytes() / WHOLE_DIVISOR)
-    {
-        return Err(Error::RequestTooLarge);
     }
 
     // The apply thread reads the values, and a worker encodes a second copy.
@@ -179,8 +185,18 @@ impl<M: Member> StoredBytes<'_, M> {
         if delete.prev_kv { self.of_key(&delete.key) } else { 0 }
     }
 
+    /// Counts the values of puts with `ignore_value`, in the larger branch. The compares may change before they are applied.
+    fn kept_by(&self, txn: &pb::TxnRequest) -> usize {
+        let of_op = |op: &pb::RequestOp| match &op.request {
+            Some(Request::RequestPut(put)) if put.ignore_value => self.of_key(&put.key),
+            Some(Request::RequestTxn(nested)) => self.kept_by(nested),
+            _ => 0,
+        };
+        let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(of_op).sum::<usize>());
+        success.max(failure)
+    }
+
     fn of_txn(&self, txn: &pb::TxnRequest) -> usize {
-        use pb::request_op::Request;
         let of_op = |op: &pb::RequestOp| match &op.request {
             Some(Request::RequestRange(range)) if !range.keys_only && !range.count_only => {
                 self.of_key(&range.key)

@@ -92,7 +92,7 @@ fn small_requests_that_touch_more_data_than_the_limit_do_not_load_them() -> anyh
         let put = PutRequest { key: key.clone().into(), ignore_value: true, ..Default::default() };
         RequestOp { request: Some(put.into()) }
     };
-    let rewrite = TxnRequest { success: keys.iter().map(keep_value).collect(), ..Default::default() };
+    let rewrite = TxnRequest { failure: keys.iter().map(keep_value).collect(), ..Default::default() };
     let outcome = ask::<TxnResponse>(&member, TXN, &rewrite);
     ensure!(outcome.is_err_and(|error| error.to_string().contains("request is too large")));
 
