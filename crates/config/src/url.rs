@@ -198,6 +198,7 @@ fn parse_body(body: &str, fragment: Option<&str>) -> Result<Url, String> {
         url.text.push_str(query);
     }
     if let Some(fragment) = fragment.filter(|fragment| !fragment.is_empty()) {
+        unescape(fragment, Part::Path)?;
         url.text.push('#');
         url.text.push_str(fragment);
     }
@@ -265,6 +266,12 @@ fn parse_host(scheme: &str, host: &str) -> Result<String, String> {
                 Some(zone) => unescape(&name[..zone], Part::Host)? + &unescape(&name[zone..], Part::Zone)?,
                 None => unescape(name, Part::Host)?,
             };
+            if name.split_once('%').is_some_and(|(_, zone)| zone.is_empty()) {
+                return Err(format!(
+                    "invalid host: ParseAddr({}): zone must be a non-empty string",
+                    quote(&name)
+                ));
+            }
             match name.split('%').next().unwrap_or_default().parse::<IpAddr>() {
                 Ok(IpAddr::V6(_)) => Ok(format!("[{name}]{port}")),
                 Ok(IpAddr::V4(_)) => Err("invalid IP-literal".to_owned()),

@@ -159,6 +159,8 @@ fn requests_that_would_stop_other_members_are_not_proposed() -> anyhow::Result<(
             [only_voter.clone(), delimited(2, b"unix://a\n:1")].concat(),
             "URLs are invalid",
         ),
+        ("Cluster/MemberAdd", delimited(1, b"http://127.0.0.1:1#%zz"), "URLs are invalid"),
+        ("Cluster/MemberAdd", delimited(1, b"http://[::1%25]:1"), "URLs are invalid"),
         ("Cluster/MemberRemove", only_voter, "not enough started members"),
     ];
 
