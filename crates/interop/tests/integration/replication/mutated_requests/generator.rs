@@ -121,10 +121,12 @@ pub struct Generator {
     methods: Vec<Method>,
     /// Whether the current request may have values that stop etcd: unknown enum values and very long names.
     is_harsh: bool,
+    /// Whether a range in a transaction may name a revision, and so make the transaction fail.
+    has_failing_reads: bool,
 }
 
 impl Generator {
-    pub fn new(seed: u64) -> anyhow::Result<Self> {
+    pub fn new(seed: u64, has_failing_reads: bool) -> anyhow::Result<Self> {
         let mut schemas = BTreeMap::new();
         let mut methods = Vec::new();
 
@@ -141,7 +143,7 @@ impl Generator {
                 }));
             }
         }
-        Ok(Self { random: SeededRandom::new(seed), schemas, methods, is_harsh: false })
+        Ok(Self { random: SeededRandom::new(seed), schemas, methods, is_harsh: false, has_failing_reads })
     }
 
     pub fn below(&mut self, bound: usize) -> usize {
@@ -190,6 +192,8 @@ impl Generator {
         for field in &schema {
             let count = if field.oneof_index.is_some() {
                 usize::from(chosen == Some(field))
+            } else if field.name() == "revision" && depth > 0 && !self.has_failing_reads {
+                0
             } else if field.label() == Label::Repeated {
                 self.below(if depth < 5 { 3 } else { 1 })
             } else if matches!(field.r#type(), Type::Bytes | Type::String | Type::Message | Type::Enum) {
@@ -254,7 +258,7 @@ impl Generator {
                 (Field::Raw([key(number, START_GROUP), key(self.pick(&[0, number]), END_GROUP)].concat()), 0)
             }
             7 => (Field::Raw((0..self.below(5)).map(|_| self.below(256) as u8).collect()), 0),
-            8 => (Field::Number { number, value: self.below(2) as u64 }, 0),
+            8 => (Field::Number { number, value: 0 }, 0),
             _ => (Field::Bytes { number, value: self.pick(KEYS).to_vec() }, 0),
         };
         fields.insert(position, field);

@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 use anyhow::{Context, ensure};
 use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT};
-use interop::programs::{Program, oracle, subject};
+use interop::programs::{Program, etcd_version, oracle, subject};
 use pb::alarm_request::AlarmAction;
 use proto::etcdserverpb as pb;
 
@@ -90,7 +90,10 @@ impl<'a> Run<'a> {
     }
 
     async fn send_cases(&mut self, seed: u64) -> anyhow::Result<()> {
-        let mut generator = Generator::new(seed)?;
+        // A member of etcd 3.5 or 3.6 applies the writes of a transaction that fails elsewhere because of a read. Its members
+        // then differ from each other too. COMPAT.md lists that difference.
+        let has_failing_reads = self.first != First::Etcd || etcd_version() == "3.7";
+        let mut generator = Generator::new(seed, has_failing_reads)?;
         let mut accepted = 0;
 
         for number in 1..=CASES {
@@ -103,7 +106,7 @@ impl<'a> Run<'a> {
             let case = generator.case(!is_etcd);
             let token = match generator.below(8) {
                 0 => None,
-                1 | 2 => self.user_token.clone(),
+                1 | 2 if has_failing_reads || !case.method.path.ends_with("/Txn") => self.user_token.clone(),
                 _ => self.root_token.clone(),
             };
 
