@@ -119,7 +119,9 @@ impl Applier {
             return Some(Ok(Reply::AuthUsers(pb::AuthUserListResponse { header, users })));
         }
         if request.auth_role_list.is_some() {
-            let roles = auth.roles().map(|role| name_text(&role.name)).collect();
+            // etcd lists only the names that sort before the byte 0xff, as every name in UTF-8 does.
+            let listed = auth.roles().filter(|role| !role.name.starts_with(&[0xff]));
+            let roles = listed.map(|role| name_text(&role.name)).collect();
             return Some(Ok(Reply::AuthRoles(pb::AuthRoleListResponse { header, roles })));
         }
         if let Some(get) = &request.auth_user_get {
