@@ -73,6 +73,13 @@ enum Field {
 }
 
 impl Case {
+    /// Keeps a single member from adding a voter that never starts, which would end its quorum.
+    pub fn add_only_learners(&mut self) {
+        if self.method.path.ends_with("/MemberAdd") {
+            self.fields.push(Field::Number { number: 2, value: 1 });
+        }
+    }
+
     pub fn encode(&self, size: usize) -> Vec<u8> {
         encode(&self.fields, size)
     }

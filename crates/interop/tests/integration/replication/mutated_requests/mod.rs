@@ -103,7 +103,10 @@ impl<'a> Run<'a> {
                 First::Peer => 1,
             };
             let is_etcd = self.first == First::Etcd && through == 0;
-            let case = generator.case(!is_etcd);
+            let mut case = generator.case(!is_etcd);
+            if self.first == First::Retcd {
+                case.add_only_learners();
+            }
             let token = match generator.below(8) {
                 0 => None,
                 1 | 2 if has_failing_reads || !case.method.path.ends_with("/Txn") => self.user_token.clone(),
