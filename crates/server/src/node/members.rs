@@ -32,8 +32,8 @@ impl Node {
     /// The change would endanger the quorum, is invalid, or got no answer.
     pub async fn change_members(&self, change: ConfChange) -> Result<(), Error> {
         self.check_disk()?;
-        self.check_applicable(&change)?;
         self.check_quorum(&change)?;
+        self.check_applicable(&change)?;
         self.check_snapshot_source(&change).await?;
 
         let id = lanes::next_id();

@@ -32,7 +32,7 @@ fn decisions(policy: &Policy) -> [Result<Option<i64>, Obstacle>; 2] {
     [false, true].map(|is_full| policy.compaction(is_full))
 }
 
-/// A full quota used to erase all history, although nobody had asked for a compaction.
+/// A full quota must not erase history if no retention is set.
 #[test]
 fn history_stays_unless_every_member_has_a_retention() {
     let on = Settings { recovery: Recovery::On, ..DEFAULT };
