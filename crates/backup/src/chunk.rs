@@ -618,6 +618,26 @@ fn read_chunk(rest: &Bytes, at: usize) -> Result<Chunk, ChunkError> {
     Ok(Chunk { header, stored, body })
 }
 
+/// Returns the stored length of the chunk at the start of `bytes`, if its header is intact.
+pub(crate) fn declared_len(bytes: &[u8]) -> Option<u64> {
+    let (header, header_len) = Header::read(bytes, 0).ok()?;
+    Some((header_len as u64).saturating_add(header.body_len))
+}
+
+/// Returns whether `object` consists of whole chunks that begin and end where `name` says. Only headers are read.
+pub(crate) fn headers_match(name: &LogName, mut object: &[u8]) -> bool {
+    let mut first = None;
+    while let Ok((header, header_len)) = Header::read(object, 0) {
+        let first = *first.get_or_insert(header.first());
+        match object[header_len..].get(header.body_len as usize..) {
+            Some([]) => return (header.line, first, header.last.index) == (name.line, name.first, name.last),
+            Some(rest) => object = rest,
+            None => break,
+        }
+    }
+    false
+}
+
 /// Finds the start of the chunk after a damaged one. The damaged chunk may be truncated, so its declared length is
 /// ignored.
 fn next_chunk(rest: &[u8]) -> usize {

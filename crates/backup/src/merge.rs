@@ -33,7 +33,7 @@ const SPANS: [Duration; 3] =
 /// Level 2 has one object per hour.
 const RETAINED_LEVEL: u8 = 2;
 /// The maximum size of a merged object. A restore holds each object in memory.
-const MAX_MERGED_BYTES: u64 = 16 << 20;
+pub(crate) const MAX_MERGED_BYTES: u64 = 16 << 20;
 /// Larger objects stay on their own. Merging them saves few requests, and takes the uploader longer than their upload.
 const MAX_PART_BYTES: u64 = MAX_MERGED_BYTES / 4;
 /// How long an upload may still be in flight after its time span has ended, in milliseconds.

@@ -74,7 +74,7 @@ pub struct Restored {
 /// Why an object is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
-    /// The object no longer exists.
+    /// The object no longer exists, or is too large to be read.
     #[error(transparent)]
     Gone(#[from] StoreError),
     /// A full backup is damaged.
@@ -299,6 +299,7 @@ pub(crate) async fn replay_logs(
                 }
                 Err(error.into())
             }
+            Err(error) if error.is_oversized() => Err(error.into()),
             // A storage outage must not be mistaken for the end of the archive.
             Err(error) => return Err(error.into()),
         };

@@ -203,13 +203,15 @@ impl Store {
         Ok(())
     }
 
-    /// The content of an object, or `None` if it does not exist.
+    /// The content of an object, or `None` if it does not exist. An oversized object is returned as empty, so that its
+    /// reader treats it like any other damaged one.
     ///
     /// # Errors
     /// The object storage failed.
     pub async fn find_object(&self, name: &Name) -> Result<Option<bytes::Bytes>, StoreError> {
         match self.get(name).await {
             Err(error) if error.is_missing() => Ok(None),
+            Err(error) if error.is_oversized() => Ok(Some(bytes::Bytes::new())),
             found => found.map(Some),
         }
     }

@@ -7,6 +7,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use backup::full::max_file_bytes;
 use bolt::format::Meta;
 use env::{File, OpenMode};
 use gotext::size;
@@ -18,9 +19,6 @@ use crate::progress::Progress;
 
 const CHUNK_BYTES: usize = 1 << 20;
 const ZIP_BUFFER_BYTES: usize = 4 << 10;
-/// The allowance for preallocated space in a copy of `member/snap/db`. The decompressed file may be at most twice the
-/// size that its first page declares, plus this many bytes.
-const PREALLOCATED_BYTES: u64 = 128 << 20;
 /// The number of bytes needed to recognize a database or a tar archive.
 const HEAD_BYTES: u64 = 512;
 const TAR_MAGIC_OFFSET: usize = 257;
@@ -128,7 +126,7 @@ impl Compressed {
             let (needed, dir, free) = (size(declared), dir.display(), size(free));
             return Err(self.refuse(&format!("expands to {needed}, but {dir} has only {free} free")));
         }
-        let limit = declared.saturating_mul(2).saturating_add(PREALLOCATED_BYTES);
+        let limit = max_file_bytes(declared);
         let mut content = head.chain(content);
         let mut progress = Progress::start("decompressing", declared);
         let (mut buffer, mut offset) = (vec![0; CHUNK_BYTES], 0);
@@ -271,7 +269,7 @@ mod tests {
         let tar = [&[b'x'; TAR_MAGIC_OFFSET][..], b"ustar", &[0; 1000]].concat();
         let mut huge = Meta::parse(&whole).unwrap();
         huge.high_water = 1 << 48;
-        let zeros = zstd::encode_all(io::repeat(0).take(PREALLOCATED_BYTES + (1 << 20)), 1).unwrap();
+        let zeros = zstd::encode_all(io::repeat(0).take(max_file_bytes(0) + (1 << 20)), 1).unwrap();
         for (bytes, expected) in [
             (gzip(&whole)[..3000].to_vec(), "the gzip file cannot be decompressed"),
             (zip(&[("a", &whole)])[..3000].to_vec(), "the zip file cannot be decompressed"),

@@ -1,9 +1,9 @@
 //! Exclusive creation of objects (create-if-absent).
 //!
-//! Most object storage supports conditional writes. Some S3 servers reject the condition, and some ignore it; the first
-//! creation detects which kind a server is. Without conditional writes, the client checks that the object is absent,
-//! writes it, and reads it back after a pause. The last of several concurrent writers then wins. The same fallback
-//! applies to directories on file systems without hard links.
+//! Most object storage supports conditional writes. Some S3 servers reject the condition, and some ignore it. Until a
+//! server has shown that it honours the condition, the client checks that the object is absent, writes it, and reads it
+//! back after a pause. The last of several concurrent writers then wins. The same fallback applies to directories on
+//! file systems without hard links.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use object_store::{Error, ObjectStore as _, PutMode, PutPayload};
 
 use super::directory::make_folders;
+use super::error::Cause;
 use super::requests::RequestKind;
 use super::retry::THROTTLED_WRITE_PAUSE;
 use super::{Created, Store, StoreError};
@@ -30,8 +31,8 @@ enum ConditionalPut {
     Written,
     /// The object already exists.
     Conflict,
-    /// The storage does not support conditional writes.
-    Unsupported,
+    /// The write failed with an error that may mean that the storage does not support conditional writes.
+    Unsupported(Error),
 }
 
 impl Store {
@@ -46,80 +47,70 @@ impl Store {
             // example because the disk was full.
             make_folders(directory);
         }
-        'attempts: for _ in 0..ATTEMPTS {
-            let has_conditional_writes = self.has_conditional_writes.load(Relaxed);
-            if !has_conditional_writes && let Some(found) = self.find(name).await? {
-                return Ok(compare_content(found, &content));
-            }
-            // Detect support for conditional writes by writing twice. If the storage honours the condition, the second
-            // write fails with a conflict.
-            let mut is_written = false;
-            for _ in 0..2 {
-                let put = || self.put_if_absent(name, &content);
-                let outcome = match self.repeat_if_throttled(name, &content, put).await {
-                    Ok(Some(outcome)) => outcome,
-                    Ok(None) => break 'attempts,
-                    // A storage may refuse a rapid second write with any error. The object exists, so only the detection
-                    // has failed.
-                    Err(_) if is_written => break,
-                    Err(error) => return Err(error),
-                };
-                match outcome {
-                    ConditionalPut::Written if has_conditional_writes => return Ok(Created::Ours),
-                    ConditionalPut::Written => is_written = true,
-                    // An archive in a directory is assumed to support exclusive creation. This attempt showed that its
-                    // file system does not, so start again with the fallback for storage without conditional writes.
-                    ConditionalPut::Unsupported if has_conditional_writes && self.directory.is_some() => {
-                        self.has_conditional_writes.store(false, Relaxed);
-                        continue 'attempts;
-                    }
-                    ConditionalPut::Unsupported => break,
-                    ConditionalPut::Conflict => {
-                        self.has_conditional_writes.store(true, Relaxed);
-                        break;
-                    }
-                }
-            }
-            if !self.has_conditional_writes.load(Relaxed) {
-                if !is_written {
-                    self.repeat_if_throttled(name, &content, || self.overwrite(name, content.clone()))
-                        .await?;
-                }
-                tokio::time::sleep(SETTLE_TIME).await;
-            }
-            if let Some(found) = self.find(name).await? {
-                return Ok(compare_content(found, &content));
-            }
-            tokio::time::sleep(PAUSE).await;
+
+        match self.create_once(name, &content).await {
+            Err(error) if error.is_throttled() => tokio::time::sleep(THROTTLED_WRITE_PAUSE).await,
+            result => return result,
         }
-        self.get(name).await.map(|found| compare_content(found, &content))
+        self.create_once(name, &content).await
     }
 
-    /// Runs `write`, and repeats it after a pause if it was throttled. Returns `None` instead if another writer has
-    /// stored the object: that writer may have won during the pause, and the storage may ignore conditions.
-    async fn repeat_if_throttled<T, F: Future<Output = Result<T, StoreError>>>(
-        &self,
-        name: &Name,
-        content: &Bytes,
-        write: impl Fn() -> F,
-    ) -> Result<Option<T>, StoreError> {
-        match write().await {
-            Err(error) if error.is_throttled() => {}
-            result => return result.map(Some),
+    async fn create_once(&self, name: &Name, content: &Bytes) -> Result<Created, StoreError> {
+        for _ in 0..ATTEMPTS {
+            let stored = if self.has_conditional_writes.load(Relaxed) {
+                self.write_conditionally(name, content).await?
+            } else {
+                self.write_and_read_back(name, content).await?
+            };
+            match stored {
+                Some(stored) if stored == *content => return Ok(Created::Ours),
+                Some(stored) => return Ok(Created::Theirs(stored)),
+                None => tokio::time::sleep(PAUSE).await,
+            }
         }
 
-        tokio::time::sleep(THROTTLED_WRITE_PAUSE).await;
-        if self.find(name).await?.is_some_and(|found| found != content) {
-            return Ok(None);
-        }
-        write().await.map(Some)
+        let contradiction = "the object can be neither created nor found".to_owned();
+        Err(self.failed("create", name)(Cause::Contradicted(contradiction)))
     }
 
-    async fn find(&self, name: &Name) -> Result<Option<Bytes>, StoreError> {
-        match self.get(name).await {
-            Err(error) if error.is_missing() => Ok(None),
-            found => found.map(Some),
+    /// Creates an object on storage that honours conditions. Returns what the object then holds, if that is known.
+    async fn write_conditionally(&self, name: &Name, content: &Bytes) -> Result<Option<Bytes>, StoreError> {
+        match self.put_if_absent(name, content).await? {
+            ConditionalPut::Written => Ok(Some(content.clone())),
+            ConditionalPut::Conflict => self.find_object(name).await,
+            // A directory is assumed to have hard links until this happens.
+            ConditionalPut::Unsupported(_) if self.directory.is_some() => {
+                self.has_conditional_writes.store(false, Relaxed);
+                Ok(None)
+            }
+            ConditionalPut::Unsupported(error) => Err(self.failed("create", name)(error)),
         }
+    }
+
+    /// Like [`Self::write_conditionally`], but for any storage. It also finds out whether conditions are honoured.
+    async fn write_and_read_back(&self, name: &Name, content: &Bytes) -> Result<Option<Bytes>, StoreError> {
+        if let Some(found) = self.find_object(name).await? {
+            return Ok(Some(found));
+        }
+
+        let has_seen_conflict = match self.put_if_absent(name, content).await? {
+            ConditionalPut::Conflict => true,
+            // Provoke a conflict. A storage may refuse a rapid second write with any error, which shows nothing.
+            ConditionalPut::Written => {
+                matches!(self.put_if_absent(name, content).await, Ok(ConditionalPut::Conflict))
+            }
+            ConditionalPut::Unsupported(_) => {
+                self.overwrite(name, content.clone()).await?;
+                false
+            }
+        };
+
+        if has_seen_conflict {
+            self.has_conditional_writes.store(true, Relaxed);
+        } else {
+            tokio::time::sleep(SETTLE_TIME).await;
+        }
+        self.find_object(name).await
     }
 
     async fn put_if_absent(&self, name: &Name, content: &Bytes) -> Result<ConditionalPut, StoreError> {
@@ -129,19 +120,15 @@ impl Store {
             Ok(_) => Ok(ConditionalPut::Written),
             Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(ConditionalPut::Conflict),
             Err(error) if is_unsupported(&error) || self.directory.is_some() && has_no_links(&error) => {
-                Ok(ConditionalPut::Unsupported)
+                Ok(ConditionalPut::Unsupported(error))
             }
             Err(error) => Err(self.failed("create", name)(error)),
         }
     }
 }
 
-fn compare_content(found: Bytes, content: &Bytes) -> Created {
-    if found == content { Created::Ours } else { Created::Theirs(found) }
-}
-
 /// Returns whether the error may mean that the server does not support conditional writes. A false positive is
-/// harmless: an error with another cause occurs again on the unconditional write that follows.
+/// harmless: an error with another cause is reported, or occurs again on the unconditional write that follows.
 fn is_unsupported(error: &Error) -> bool {
     let text = types::error_chain(error);
     matches!(error, Error::NotImplemented { .. })

@@ -1,6 +1,8 @@
 //! Reads objects. A download that breaks off is resumed where it stopped.
 //!
 //! `object_store` resumes only a few times, and only shortly after a download began. That is not enough for a full backup.
+//!
+//! An object that is read into memory is given up as soon as it exceeds what retcd can have written: see [`max_bytes`].
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -10,28 +12,48 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, ObjectMeta, ObjectStoreExt as _};
 
+use super::error::Cause;
 use super::requests::RequestKind;
 use super::{Store, StoreError};
+use crate::chunk;
 use crate::layout::Name;
+use crate::merge::MAX_MERGED_BYTES;
 
 /// The maximum number of consecutive attempts to resume a download that deliver no data.
 const MAX_FUTILE_RESUMES: usize = 2;
 /// The size of the pieces in which a local file is read. `object_store` would switch threads for every 8 KiB.
 const FILE_PIECE_BYTES: u64 = 1 << 20;
-/// The most memory that is reserved for an object before its data arrives.
-const MAX_RESERVED_BYTES: u64 = 64 << 20;
+/// The maximum size of a JSON record. A member's settings are the largest, with 2 kB for each post-quantum key.
+const MAX_RECORD_BYTES: u64 = 4 << 20;
 
 impl Store {
     /// Reads a whole object into memory.
     ///
     /// # Errors
-    /// A request to the object storage failed, or the object does not exist.
+    /// A request to the object storage failed, or the object is missing or oversized.
     pub async fn get(&self, name: &Name) -> Result<Bytes, StoreError> {
+        self.until_consistent(|| async move {
+            let content = self.read(name).await?;
+            self.confirm_content(name, &content).await?;
+            Ok(content)
+        })
+        .await
+    }
+
+    /// Reads a whole object once. The content is not confirmed.
+    pub(super) async fn read(&self, name: &Name) -> Result<Bytes, StoreError> {
         let found = self.begin_download(name).await?;
-        let mut content = BytesMut::with_capacity(found.meta.size.min(MAX_RESERVED_BYTES) as usize);
+        let bytes = found.meta.size;
+        let mut content = BytesMut::with_capacity(bytes.min(MAX_MERGED_BYTES) as usize);
         let mut download = Download::new(self, name, found);
         while let Some(piece) = download.next().await? {
             content.extend_from_slice(&piece);
+
+            let limit = max_bytes(name, &content);
+            if content.len() as u64 > limit {
+                self.confirm_size(name, bytes).await?;
+                return Err(self.failed("read", name)(Cause::Oversized { bytes, limit }));
+            }
         }
         Ok(content.freeze())
     }
@@ -44,7 +66,12 @@ impl Store {
         &self,
         name: &Name,
     ) -> Result<BoxStream<'static, Result<Bytes, StoreError>>, StoreError> {
-        let download = Download::new(self, name, self.begin_download(name).await?);
+        let begin = || async move {
+            let found = self.begin_download(name).await?;
+            self.confirm_size(name, found.meta.size).await?;
+            Ok(found)
+        };
+        let download = Download::new(self, name, self.until_consistent(begin).await?);
         let pieces = stream::try_unfold(download, |mut download| async move {
             Ok(download.next().await?.map(|piece| (piece, download)))
         });
@@ -53,7 +80,26 @@ impl Store {
 
     async fn begin_download(&self, name: &Name) -> Result<GetResult, StoreError> {
         self.count_local(RequestKind::Get);
-        self.objects.get(&self.path(name)).await.map_err(self.failed("read", name))
+        match self.objects.get(&self.path(name)).await {
+            Ok(found) => Ok(found),
+            Err(error) => Err(self.confirm_failure("read", name, error).await),
+        }
+    }
+}
+
+/// Returns the maximum size of the object `name`, whose content begins with `start`.
+fn max_bytes(name: &Name, start: &[u8]) -> u64 {
+    match name {
+        Name::Manifest
+        | Name::Line(_)
+        | Name::Accepted(_)
+        | Name::Mark(_)
+        | Name::Shipper { .. }
+        | Name::Member(_) => MAX_RECORD_BYTES,
+        // The size of a chunk depends on `--max-request-bytes`, but a large chunk is alone in its object.
+        Name::Log(_) => MAX_MERGED_BYTES.max(chunk::declared_len(start).unwrap_or_default()),
+        // Full backups are streamed, and limited by `Unpack`.
+        Name::Full(_) => u64::MAX,
     }
 }
 

@@ -26,18 +26,24 @@ pub(super) fn build(settings: &Settings<'_>) -> Result<GoogleCloudStorage, OpenE
         builder.with_bearer_token("").with_skip_signature(true)
     } else if let Some(path) = settings.variable(KEY_FILE, Format::Text)? {
         with_key_file(settings, builder, path)?
+    } else if let Some(path) = gcloud_file(settings)? {
+        // `object_store` looks for this file itself, so the metadata service cannot take precedence over it.
+        with_key_file(settings, builder, path)?
     } else if url.is_set("instance-credentials") {
         check_metadata_variables(settings)?;
         builder
     } else {
-        let path = settings.variable("HOME", Format::Text)?.map(|home| format!("{home}/{GCLOUD_FILE}"));
-        let path = path.filter(|path| std::path::Path::new(path).exists());
-        with_key_file(settings, builder, path.ok_or_else(|| settings.without_credentials(KEY_FILE))?)?
+        return Err(settings.without_credentials(KEY_FILE));
     };
     builder.build().map_err(|error| {
         settings
             .invalid(format!("the credentials are invalid; check {KEY_FILE}: {}", types::error_chain(&error)))
     })
+}
+
+fn gcloud_file(settings: &Settings<'_>) -> Result<Option<String>, OpenError> {
+    let path = settings.variable("HOME", Format::Text)?.map(|home| format!("{home}/{GCLOUD_FILE}"));
+    Ok(path.filter(|path| std::path::Path::new(path).exists()))
 }
 
 fn with_key_file(

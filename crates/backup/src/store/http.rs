@@ -12,7 +12,8 @@ use object_store::client::{
 };
 
 use super::requests::RequestKind;
-use super::retry::{Retries, TRANSIENT_CODES, is_transient};
+use super::response::{self, Verdict};
+use super::retry::{Retries, is_transient};
 use super::transport::http_error;
 use super::xml;
 
@@ -49,42 +50,32 @@ impl Http {
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let kind = RequestKind::of(&request);
+        let uri = request.uri().clone();
         let response = self.next.execute(request).await?;
         let status = response.status();
-        if !is_transient(status) {
-            self.contact.has_answered.store(true, Relaxed);
-        }
         // Turn a redirect into an error here. `object_store` would discard the response body, which says where the
         // bucket is.
         let is_redirect = status.is_redirection() && status != StatusCode::NOT_MODIFIED;
         if is_redirect || is_transient(status) && self.gives_up(false) {
             return Err(final_error(response).await);
         }
-        if status == StatusCode::BAD_REQUEST {
-            return fail_if_transient(response).await;
-        }
-        if kind != RequestKind::List || !status.is_success() {
-            return Ok(response);
-        }
-        // Read the whole page of the listing here to filter its keys. As a side effect, `object_store` retries the
-        // request if the body is cut off.
-        let (head, body) = response.into_parts();
-        let listing = xml::without_invalid_keys(&String::from_utf8_lossy(&body.bytes().await?));
-        Ok(HttpResponse::from_parts(head, listing.into()))
-    }
-}
 
-/// Turns a response with one of the [`TRANSIENT_CODES`] into an error that is retried.
-async fn fail_if_transient(response: HttpResponse) -> Result<HttpResponse, HttpError> {
-    let (head, body) = response.into_parts();
-    let body = body.bytes().await?;
-    match xml::element(&String::from_utf8_lossy(&body), "Code")
-        .filter(|code| TRANSIENT_CODES.contains(&code.as_str()))
-    {
-        Some(code) => {
-            Err(http_error(HttpErrorKind::Request, format!("the object storage responded with {code}")))
+        let (head, mut body) = response.into_parts();
+        let mut text = String::new();
+        if response::needs_body(kind, status) {
+            text = String::from_utf8_lossy(&body.bytes().await?).into_owned();
+            if kind == RequestKind::List {
+                text = xml::without_invalid_keys(&text);
+            }
+            body = text.clone().into();
         }
-        None => Ok(HttpResponse::from_parts(head, body.into())),
+
+        match response::judge(kind, &uri, status, &head.headers, &text) {
+            Verdict::Answer => self.contact.has_answered.store(true, Relaxed),
+            Verdict::Unattributed => {}
+            Verdict::Rejected(reason) => return Err(http_error(HttpErrorKind::Request, reason)),
+        }
+        Ok(HttpResponse::from_parts(head, body))
     }
 }
 

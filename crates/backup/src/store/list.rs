@@ -1,16 +1,71 @@
 //! Lists the objects of an archive in ascending order of their paths, up to a limit.
+//!
+//! Not every server lists in that order: Storj, for example, sorts by encrypted names. Starting such a listing after
+//! a name, or ending it early, would miss objects, and a short result cannot show that. So both shortcuts are taken only
+//! once the server has shown its [order](ListingOrder). Until then, a listing reads all pages of its prefix.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::TryStreamExt as _;
 use object_store::ObjectMeta;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::PaginatedListOptions;
 
+use super::error::Cause;
+use super::open::Pages;
 use super::requests::RequestKind;
 use super::{Store, StoreError, directory};
 use crate::layout::Name;
 use crate::{Catalog, Moment};
 
-/// The most objects that S3 and Google Cloud Storage return for one request.
-const PAGE_OBJECTS: usize = 1000;
+/// How many objects in ascending order show that a server sorts. By chance, that happens once in 479 million times.
+const CONVINCING_RUN: usize = 12;
+
+/// What the listings so far have shown about the server's order.
+#[derive(Debug, Default)]
+pub(super) struct ListingOrder {
+    has_ascended: AtomicBool,
+    has_descended: AtomicBool,
+}
+
+impl ListingOrder {
+    fn is_ascending(&self) -> bool {
+        self.has_ascended.load(Relaxed) && !self.has_descended.load(Relaxed)
+    }
+
+    /// Learns from the next object of a listing.
+    fn observe(&self, position: &mut Position, key: &str) {
+        if key < position.last_key.as_str() {
+            self.has_descended.store(true, Relaxed);
+        }
+
+        key.clone_into(&mut position.last_key);
+        position.objects += 1;
+        if position.objects == CONVINCING_RUN {
+            self.has_ascended.store(true, Relaxed);
+        }
+    }
+}
+
+/// How far one sequence of pages has been read.
+#[derive(Default)]
+struct Position {
+    /// The request for the next page.
+    options: PaginatedListOptions,
+    used_tokens: HashSet<String>,
+    last_key: String,
+    objects: usize,
+}
+
+impl Position {
+    fn starting_after(offset: Option<String>) -> Self {
+        Self {
+            options: PaginatedListOptions { offset, ..PaginatedListOptions::default() },
+            ..Self::default()
+        }
+    }
+}
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +131,14 @@ impl Store {
         let selection = Selection { prefix: prefix.to_owned(), after: after.unwrap_or_default().to_owned() };
         self.count_local(RequestKind::List);
         let listed = match (&self.pages, &self.directory) {
-            (Some(pages), _) => self.list_pages(pages.as_ref(), &selection, limit).await,
+            (Some(pages), _) => {
+                let selection = &selection;
+                let attempt = || async move {
+                    let listed = self.list_pages(pages.as_ref(), selection, limit).await;
+                    listed.map_err(self.failed("list", "its objects"))
+                };
+                return self.until_consistent(attempt).await;
+            }
             (None, Some(root)) => directory::list(root.clone(), selection, limit).await,
             (None, None) => {
                 let selected = |found| std::future::ready(Ok(self.listed(&found, &selection)));
@@ -91,40 +153,63 @@ impl Store {
 
     async fn list_pages(
         &self,
-        pages: &dyn PaginatedListStore,
+        pages: &dyn Pages,
         selection: &Selection,
         limit: usize,
-    ) -> object_store::Result<Vec<Listed>> {
+    ) -> Result<Vec<Listed>, Cause> {
+        let (prefix, offset) = self.keys_of(selection);
+        let prefix = Some(prefix.as_str()).filter(|prefix| !prefix.is_empty());
+        let mut position = Position::default();
+        let mut smallest = BTreeMap::new();
+
+        loop {
+            let is_before_offset = offset.as_ref().is_some_and(|offset| position.last_key < *offset);
+            if self.order.is_ascending() && is_before_offset && position.options.offset.is_none() {
+                position = Position::starting_after(offset.clone());
+            }
+
+            let page = pages.list_paginated(prefix, position.options.clone()).await?;
+            for found in &page.result.objects {
+                self.order.observe(&mut position, found.location.as_ref());
+                smallest.extend(self.listed(found, selection).map(|listed| (listed.path.clone(), listed)));
+                if smallest.len() > limit {
+                    smallest.pop_last();
+                }
+            }
+
+            let is_ascending = self.order.is_ascending();
+            match page.page_token.filter(|token| !token.is_empty()) {
+                _ if !is_ascending && position.options.offset.is_some() => position = Position::default(),
+                _ if is_ascending && smallest.len() == limit => break,
+                None => break,
+                Some(token) if position.used_tokens.contains(&token) => {
+                    return Err(Cause::Contradicted("the listing repeats a page".to_owned()));
+                }
+                Some(token) => {
+                    position.used_tokens.insert(token.clone());
+                    position.options.page_token = Some(token);
+                }
+            }
+        }
+        Ok(smallest.into_values().collect())
+    }
+
+    /// Returns the prefix of the selected keys in the bucket, and the key after which they begin.
+    fn keys_of(&self, selection: &Selection) -> (String, Option<String>) {
         let key = |path: &str| match self.prefix.as_ref() {
             "" => path.to_owned(),
             archive => format!("{archive}/{path}"),
         };
+
         let mut prefix = key(&selection.prefix);
         // Shorten the prefix if it is a complete object name. On Azure, `object_store` omits an object whose name
         // equals the prefix.
         if Name::parse(&selection.prefix).is_some() {
             prefix.pop();
         }
-        let mut options = PaginatedListOptions {
-            offset: (selection.after >= selection.prefix && !selection.after.is_empty())
-                .then(|| key(&selection.after)),
-            max_keys: (limit < PAGE_OBJECTS).then_some(limit),
-            ..PaginatedListOptions::default()
-        };
-        let mut listed = Vec::new();
-        while listed.len() < limit {
-            let prefix = Some(prefix.as_str()).filter(|prefix| !prefix.is_empty());
-            let page = pages.list_paginated(prefix, options.clone()).await?;
-            // Some servers ignore the requested start offset, so filter the results here as well. Request any further
-            // pages without a size limit, because many of their objects may be filtered out too.
-            listed.extend(page.result.objects.iter().filter_map(|found| self.listed(found, selection)));
-            options.max_keys = None;
-            options.page_token = page.page_token.filter(|token| !token.is_empty());
-            if options.page_token.is_none() {
-                break;
-            }
-        }
-        Ok(listed)
+
+        let has_offset = selection.after >= selection.prefix && !selection.after.is_empty();
+        (prefix, has_offset.then(|| key(&selection.after)))
     }
 
     fn listed(&self, found: &ObjectMeta, selection: &Selection) -> Option<Listed> {

@@ -1,7 +1,7 @@
 //! The syntax of an archive URL. Nothing here does I/O or reads environment variables.
 //!
 //! ```text
-//! s3://bucket/path    ?endpoint= &region= &force-path-style= &sse-kms-key-id=
+//! s3://bucket/path    ?endpoint= &region= &force-path-style= &sse-kms-key-id= &sse-s3=
 //! gs://bucket/path    ?endpoint= &anonymous=
 //! az://container/path ?account= &endpoint=
 //! file:///path        or a path that begins with /, ./ or ../
@@ -60,6 +60,7 @@ impl Service {
                 ("region", Format::Identifier),
                 ("force-path-style", Format::Boolean),
                 ("sse-kms-key-id", Format::Ascii),
+                ("sse-s3", Format::Boolean),
             ],
             Self::Gcs => &[("endpoint", Format::Endpoint), ("anonymous", Format::Boolean)],
             Self::Azure => &[("account", Format::Identifier), ("endpoint", Format::Endpoint)],

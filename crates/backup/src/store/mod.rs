@@ -1,6 +1,14 @@
 //! Access to the objects of an archive by [`Name`], in object storage or in a directory.
+//!
+//! Callers can rely on these rules, whatever the server or a proxy in front of it does:
+//! - A listing is complete and sorted. See `list`.
+//! - An object is reported as missing or oversized, or returned with a broken structure, only if the storage has
+//!   confirmed that. See `response` and `confirm`.
+//! - Any other bad response is retried, and ends as a [`StoreError`] that says nothing about the archive.
+//! - A read takes no more memory than its object can legitimately hold. See `download`.
 
 mod azure;
+mod confirm;
 mod create;
 mod dial;
 mod directory;
@@ -12,6 +20,7 @@ mod list;
 mod location;
 mod open;
 mod requests;
+mod response;
 mod retry;
 mod s3;
 mod sending;
@@ -31,10 +40,11 @@ use object_store::client::HttpClient;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutPayload};
 
+use self::error::Cause;
+use self::list::ListingOrder;
 use self::open::{Pages, Storage};
 use self::requests::{Counters, RequestKind};
-use self::retry::{Retries, THROTTLED_WRITE_PAUSE};
-use self::settings::Variable;
+use self::retry::THROTTLED_WRITE_PAUSE;
 use self::transport::Transport;
 use crate::age::Identity;
 use crate::layout::Name;
@@ -44,6 +54,7 @@ pub use list::Listed;
 pub use location::{check_url, display_url};
 pub use open::{Missing, OpenError};
 pub use requests::Requests;
+pub use retry::Retries;
 pub use upload::Upload;
 
 /// A client for the archive at one URL. Clones share connections.
@@ -59,6 +70,8 @@ pub struct Store {
     directory: Option<PathBuf>,
     /// Whether the storage is known to support conditional writes.
     has_conditional_writes: Arc<AtomicBool>,
+    order: Arc<ListingOrder>,
+    retries: Retries,
     identities: Arc<[Identity]>,
     counters: Arc<Counters>,
 }
@@ -102,17 +115,21 @@ impl Store {
         Self::open_with(relative.as_deref().unwrap_or(url), missing, variable, Retries::Patient)
     }
 
-    fn open_with(
+    /// Like [`Self::open`], but with a choice of how long failed requests are retried.
+    ///
+    /// # Errors
+    /// As for [`Self::open`].
+    pub fn open_with(
         url: &str,
         missing: Missing,
-        variable: Variable<'_>,
+        variable: &dyn Fn(&str) -> Option<String>,
         retries: Retries,
     ) -> Result<Self, OpenError> {
         let counters = Arc::<Counters>::default();
         let connect =
             |access| HttpClient::new(Transport::new(access, retries.response_timeout(), counters.clone()));
         let storage = open::open_url(url, missing, variable, retries, &connect)?;
-        Ok(Self { counters, ..Self::at(storage, display_url(url)) })
+        Ok(Self { retries, counters, ..Self::at(storage, display_url(url)) })
     }
 
     /// An archive in memory, for tests.
@@ -126,8 +143,18 @@ impl Store {
 
     fn at(Storage { objects, pages, prefix, directory }: Storage, url: String) -> Self {
         let has_conditional_writes = Arc::new(pages.is_none().into());
-        let (identities, counters) = Default::default();
-        Self { objects, pages, prefix, url, directory, has_conditional_writes, identities, counters }
+        Self {
+            objects,
+            pages,
+            prefix,
+            url,
+            directory,
+            has_conditional_writes,
+            order: Arc::default(),
+            retries: Retries::Brief,
+            identities: Arc::default(),
+            counters: Arc::default(),
+        }
     }
 
     /// Sets the private keys that decrypt the archive.
@@ -164,16 +191,16 @@ impl Store {
         name.to_string().split('/').fold(self.prefix.clone(), |path, part| path.join(part))
     }
 
-    fn failed<'a>(
+    fn failed<'a, C: Into<Cause>>(
         &'a self,
         action: &'static str,
         object: impl ToString + 'a,
-    ) -> impl FnOnce(object_store::Error) -> StoreError + 'a {
-        move |source| StoreError {
+    ) -> impl FnOnce(C) -> StoreError + 'a {
+        move |cause| StoreError {
             url: self.url.clone(),
             action,
             object: object.to_string(),
-            source: Box::new(source),
+            cause: Box::new(cause.into()),
         }
     }
 
@@ -200,10 +227,16 @@ impl Store {
     /// # Errors
     /// A request to the object storage failed.
     pub async fn delete(&self, name: &Name) -> Result<(), StoreError> {
-        self.count_local(RequestKind::Delete);
-        match self.objects.delete(&self.path(name)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete", name)(error)),
+        let attempt = || async move {
+            self.count_local(RequestKind::Delete);
+            match self.objects.delete(&self.path(name)).await {
+                Ok(()) => Ok(()),
+                Err(error) => Err(self.confirm_failure("delete", name, error).await),
+            }
+        };
+        match self.until_consistent(attempt).await {
+            Err(error) if error.is_missing() => Ok(()),
+            result => result,
         }
     }
 

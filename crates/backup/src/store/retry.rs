@@ -6,6 +6,7 @@ use http::StatusCode;
 use object_store::client::HttpErrorKind;
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use object_store::{BackoffConfig, RetryConfig};
+use tokio::time::Instant;
 
 /// How many times the upload of one part of a multipart upload is restarted after the normal request retries are
 /// exhausted.
@@ -17,35 +18,62 @@ pub(super) const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
 
 /// How long failed requests are retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Retries {
+pub enum Retries {
     /// Retry for seconds. Members use this, because they report a failure and try again later.
     Brief,
     /// Retry for minutes. Command-line tools use this, because one failed request would abort a whole restore.
     Patient,
+    /// Retry as often as a member, but without a pause. Tests that inject many faults use this.
+    Immediate,
 }
 
 impl Retries {
     /// How long a response may take to begin, and how long its body may stall.
-    pub fn response_timeout(self) -> Duration {
+    pub(super) fn response_timeout(self) -> Duration {
         match self {
-            Self::Brief => Duration::from_secs(20),
+            Self::Brief | Self::Immediate => Duration::from_secs(20),
             Self::Patient => Duration::from_secs(30),
         }
     }
 
     /// Returns the retry settings for `object_store`. Their `retry_timeout` must be longer than
     /// [`Self::response_timeout`], or a request that timed out would never be retried.
-    pub fn config(self) -> RetryConfig {
-        let (first_millis, longest_seconds, max_retries, timeout_seconds) = match self {
-            Self::Brief => (50, 1, 3, 30),
-            Self::Patient => (250, 15, 40, 300),
+    pub(super) fn config(self) -> RetryConfig {
+        let (init_backoff, max_backoff, max_retries, timeout_seconds) = match self {
+            Self::Brief => (Duration::from_millis(50), Duration::from_secs(1), 3, 30),
+            Self::Patient => (Duration::from_millis(250), Duration::from_secs(15), 40, 300),
+            // `object_store` draws its pauses from a range, which must not be empty.
+            Self::Immediate => (Duration::from_micros(1), Duration::from_micros(10), 3, 30),
         };
-        let backoff = BackoffConfig {
-            init_backoff: Duration::from_millis(first_millis),
-            max_backoff: Duration::from_secs(longest_seconds),
-            base: 3.0,
-        };
+        let backoff = BackoffConfig { init_backoff, max_backoff, base: 3.0 };
         RetryConfig { backoff, max_retries, retry_timeout: Duration::from_secs(timeout_seconds) }
+    }
+
+    /// Returns the pauses between the attempts of an operation that begins now, and that `object_store` cannot retry.
+    pub(super) fn pauses(self) -> Pauses {
+        let config = self.config();
+        Pauses { deadline: Instant::now() + config.retry_timeout, remaining: config }
+    }
+}
+
+pub(super) struct Pauses {
+    remaining: RetryConfig,
+    deadline: Instant,
+}
+
+impl Iterator for Pauses {
+    type Item = Duration;
+
+    fn next(&mut self) -> Option<Duration> {
+        if Instant::now() > self.deadline {
+            return None;
+        }
+        self.remaining.max_retries = self.remaining.max_retries.checked_sub(1)?;
+
+        let backoff = &mut self.remaining.backoff;
+        let pause = backoff.init_backoff;
+        backoff.init_backoff = pause.mul_f64(backoff.base).min(backoff.max_backoff);
+        Some(pause)
     }
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderValue;
 use http::header::{PROXY_AUTHORIZATION, USER_AGENT};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -38,6 +39,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_DOUBLINGS: u32 = 3;
 /// How long an idle connection is kept open. This is shorter than the idle timeout of the servers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum size of a listing or an error document. Azure's pages are the largest, with 5,000 objects.
+const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 const AGENT: &str = concat!("retcd/", env!("CARGO_PKG_VERSION"));
 
 pub(super) struct Transport {
@@ -111,7 +114,17 @@ impl HttpService for Transport {
         self.counters.add(kind);
         // Allow more time for the body of a listing, because S3 may send the response headers long before the body.
         let timeout = if is_list { SLOW_LIST_TIMEOUT } else { timeout };
-        Ok(response.map(|body| HttpResponseBody::new(TimedBody::new(body, timeout))))
+        let is_object = kind == RequestKind::Get && response.status().is_success();
+        let limit = if is_object { usize::MAX } else { MAX_DOCUMENT_BYTES };
+        let bounded = |body| Limited::new(TimedBody::new(body, timeout), limit).map_err(body_error);
+        Ok(response.map(|body| HttpResponseBody::new(bounded(body))))
+    }
+}
+
+fn body_error(error: Box<dyn Error + Send + Sync>) -> HttpError {
+    match error.downcast() {
+        Ok(error) => *error,
+        Err(_) => http_error(HttpErrorKind::Interrupted, "the response is too large".to_owned()),
     }
 }
 

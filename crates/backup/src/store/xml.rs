@@ -1,6 +1,25 @@
-//! Minimal XML parsing for what `object_store` does not handle: error documents, and the keys in a listing.
+//! Minimal XML parsing for what `object_store` does not handle: error documents, and the root and the keys of a
+//! listing.
 
 use object_store::path::Path;
+
+/// The root element of Azure's listings.
+pub(super) const AZURE_LISTING: &str = "EnumerationResults";
+
+/// Returns the name of the root element, unless the text is no XML document or ends before that element does.
+pub(super) fn root(document: &str) -> Option<&str> {
+    let mut text = document.trim_start_matches('\u{feff}').trim();
+    for (start, end) in [("<?", "?>"), ("<!--", "-->")] {
+        while let Some(rest) = text.strip_prefix(start) {
+            text = rest.split_once(end)?.1.trim_start();
+        }
+    }
+
+    let (tag, content) = text.strip_prefix('<')?.split_once('>')?;
+    let name = tag.split(|c: char| c == '/' || c.is_whitespace()).next()?;
+    let is_closed = tag.ends_with('/') || content.contains(&format!("</{name}>"));
+    is_closed.then_some(name)
+}
 
 /// The text of the first element with this name.
 pub(super) fn element(document: &str, name: &str) -> Option<String> {
@@ -34,14 +53,24 @@ fn entity(name: &str) -> Option<char> {
     }
 }
 
+/// Returns the start tag and the end tag of an object in this listing, and the element that holds its key.
+fn object_elements(listing: &str) -> (&'static str, &'static str, &'static str) {
+    match root(listing) {
+        Some(AZURE_LISTING) => ("<Blob>", "</Blob>", "Name"),
+        _ => ("<Contents>", "</Contents>", "Key"),
+    }
+}
+
+/// Returns the keys of the objects in a listing.
+pub(super) fn keys(listing: &str) -> impl Iterator<Item = String> {
+    let (start, _, key) = object_elements(listing);
+    listing.split(start).skip(1).filter_map(move |object| element(object, key))
+}
+
 /// Removes from a listing the objects whose keys `object_store` cannot represent, such as `a//b` or `folder/`. One such
 /// key would make `object_store` fail the whole listing. The archive's own objects never have such keys.
 pub(super) fn without_invalid_keys(listing: &str) -> String {
-    // Azure uses different element names than S3 and Google Cloud Storage.
-    let (start, end, key) = match listing.contains("<EnumerationResults") {
-        true => ("<Blob>", "</Blob>", "Name"),
-        false => ("<Contents>", "</Contents>", "Key"),
-    };
+    let (start, end, key) = object_elements(listing);
     let is_valid = |key: String| Path::parse(&key).is_ok_and(|path| path.as_ref() == key);
     let mut pieces = listing.split(start);
     let mut kept = pieces.next().unwrap_or_default().to_owned();

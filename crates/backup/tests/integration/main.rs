@@ -4,5 +4,6 @@ mod age;
 mod archive;
 mod chunks;
 mod replay;
+mod responses;
 mod store;
 mod support;

@@ -4,15 +4,18 @@
 use std::iter::repeat_n;
 use std::time::Duration;
 
+use backup::Moment;
 use backup::layout::{MarkName, Name};
+use backup::records::{self, Manifest};
 use backup::store::{Created, Missing, Requests, Store};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use types::ClusterId;
 
 use crate::support::s3::{Conditions, Fault, KEYS, S3};
 
-fn variables<'a>(more: &'a [(&str, &str)]) -> impl Fn(&str) -> Option<String> + 'a {
+pub fn variables<'a>(more: &'a [(&str, &str)]) -> impl Fn(&str) -> Option<String> + 'a {
     move |name| {
         KEYS.iter().chain(more).find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
     }
@@ -26,7 +29,11 @@ fn open_patient(url: &str) -> Store {
     Store::open_patient(url, Missing::Made, &variables(&[])).unwrap()
 }
 
-async fn paths(store: &Store, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
+pub fn manifest() -> Bytes {
+    records::write(&Manifest { archive: "a".to_owned(), cluster: ClusterId(7), created: Moment(1) })
+}
+
+pub async fn paths(store: &Store, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
     store.list(prefix, after, limit).await.unwrap().into_iter().map(|object| object.path).collect()
 }
 
@@ -60,9 +67,6 @@ async fn listings_are_ordered_and_bounded_in_every_kind_of_store() {
             }
         }
     }
-    let store = open(&s3.archive("a"));
-    assert_eq!(paths(&store, "", Some(all[4]), 1).await, all[5..6]);
-    assert_eq!(store.requests().list, 1, "the server applies offset and limit");
 }
 
 #[tokio::test]
@@ -97,7 +101,7 @@ async fn requests_are_counted_by_kind() {
     let s3 = S3::start().await;
     s3.inject([Fault::Status(503, "SlowDown")]);
     for (store, put) in [(open(&s3.archive("a")), 2), (Store::in_memory(), 1)] {
-        store.clone().put(&Name::Manifest, "x".into()).await.unwrap();
+        store.clone().put(&Name::Manifest, manifest()).await.unwrap();
         store.get(&Name::Manifest).await.unwrap();
         store.get(&Name::Line(1)).await.unwrap_err();
         store.catalog().await.unwrap();
@@ -112,8 +116,8 @@ async fn the_region_of_the_bucket_is_found_once() {
         let s3 = S3::start().await;
         s3.set_region("eu-central-1", status);
         let store = open(&(s3.archive("a") + parameter));
-        store.put(&Name::Manifest, "x".into()).await.unwrap();
-        assert_eq!(store.get(&Name::Manifest).await.unwrap(), "x");
+        store.put(&Name::Manifest, manifest()).await.unwrap();
+        assert_eq!(store.get(&Name::Manifest).await.unwrap(), manifest());
         assert_eq!(s3.requests().len(), 3);
     }
 }
@@ -141,13 +145,14 @@ async fn parts_are_equal_and_survive_a_short_outage() {
     let s3 = S3::start().await;
     let store = open(&s3.archive("a"));
     let content = (0..=250).collect::<Vec<u8>>().repeat(140_000);
-    let mut upload = store.upload(Name::Line(1)).await.unwrap();
+    let name = Name::parse("full/20261220T072503.123Z-r1-i1-l1.db.zst").unwrap();
+    let mut upload = store.upload(name.clone()).await.unwrap();
     s3.inject(repeat_n(Fault::Status(503, "SlowDown"), 4));
     for piece in [&content[..17_764_776], &content[17_764_776..34_546_088], &content[34_546_088..]] {
         upload.write(piece).await.unwrap();
     }
     assert_eq!(upload.finish().await.unwrap(), content.len() as u64);
-    assert!(store.get(&Name::Line(1)).await.unwrap() == content);
+    assert!(store.get(&name).await.unwrap() == content);
 }
 
 #[tokio::test]
@@ -156,7 +161,8 @@ async fn a_download_that_keeps_breaking_is_resumed() {
     let store = open(&s3.archive("a"));
     let content = Bytes::from((0..=250).collect::<Vec<u8>>().repeat(4));
     store.put(&Name::Manifest, content.clone()).await.unwrap();
-    s3.inject(repeat_n(Fault::Cut(100), 6));
+    // The second request is the listing that confirms the size.
+    s3.inject([Fault::Cut(100), Fault::None].into_iter().chain(repeat_n(Fault::Cut(100), 5)));
     let pieces: Vec<Bytes> = store.stream(&Name::Manifest).await.unwrap().try_collect().await.unwrap();
     assert_eq!(pieces.concat(), content);
     s3.inject(repeat_n(Fault::Cut(1), 5));

@@ -71,6 +71,15 @@ async fn endpoints_and_keys_are_used_as_people_write_them() {
     assert!(url.starts_with("https://localhost:1/b/p"), "{url}");
 }
 
+#[tokio::test]
+async fn s3_managed_encryption_can_be_requested() {
+    let (store, recorder) = open(&format!("{S3}&sse-s3=true"), &KEYS).unwrap();
+    assert!(store.put(&Name::Manifest, "x".into()).await.unwrap_err().is_refusal());
+    assert_eq!(recorder.0.lock().unwrap()[0].headers()["x-amz-server-side-encryption"], "AES256");
+
+    assert!(refusal(&format!("{S3}&sse-s3=true&sse-kms-key-id=k"), &KEYS).contains("only one of"));
+}
+
 #[test]
 fn without_credentials_the_variables_are_named() {
     let cases = [

@@ -83,14 +83,26 @@ pub(super) fn build(settings: &Settings<'_>) -> Result<AmazonS3, OpenError> {
         .with_disable_bulk_delete(true)
         .with_retry(settings.retry())
         .with_http_connector(settings.http(HttpClient::new(signer)));
-    if let Some(key) = url.get("sse-kms-key-id") {
-        builder = builder.with_sse_kms_encryption(key);
-    }
+    builder = match (url.get("sse-kms-key-id"), url.is_set("sse-s3")) {
+        (None, false) => builder,
+        (Some(key), false) => builder.with_sse_kms_encryption(key),
+        (None, true) => {
+            let key = "aws_server_side_encryption".parse().map_err(|error| settings.refused(&error))?;
+            builder.with_config(key, "AES256")
+        }
+        (Some(_), true) => {
+            return Err(settings.invalid("set only one of sse-s3 and sse-kms-key-id".to_owned()));
+        }
+    };
     builder.build().map_err(|error| settings.refused(&error))
 }
 
 fn amazon_host(service: &str, region: &str) -> String {
-    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
     format!("{service}.{region}.{domain}")
 }
 

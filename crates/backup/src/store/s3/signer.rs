@@ -128,6 +128,7 @@ mod tests {
             moved("https://s3.cn-north-1.amazonaws.com.cn/a.b/key", "cn-north-1", "cn-northwest-1").unwrap(),
             "https://s3.cn-northwest-1.amazonaws.com.cn/a.b/key"
         );
+        assert_eq!(amazon_host("sts", "eusc-de-east-1"), "sts.eusc-de-east-1.amazonaws.eu");
         assert_eq!(moved("https://b.s3.us-east-1.amazonaws.com/key", "us-east-1", "a:b"), None);
     }
 

@@ -23,6 +23,8 @@ use tokio::net::TcpListener;
 pub enum Fault {
     /// Respond with this status and error code.
     Status(u16, &'static str),
+    /// Respond with this status and body, without executing the request.
+    Body(u16, &'static [u8]),
     /// Execute the request, then close the connection without a response.
     Lost,
     /// Truncate the response body after at most this many bytes.
@@ -47,6 +49,8 @@ pub enum Conditions {
 #[derive(Default)]
 struct State {
     conditions: Conditions,
+    /// If set, listings are ordered by a hash of this number and the key.
+    shuffle: Option<u8>,
     objects: BTreeMap<String, Bytes>,
     uploads: BTreeMap<String, BTreeMap<u32, Bytes>>,
     inject: VecDeque<Fault>,
@@ -98,6 +102,11 @@ impl S3 {
         self.state.lock().unwrap().conditions = conditions;
     }
 
+    /// Makes the server list in an order of its own, as Storj does.
+    pub fn shuffle(&self, seed: u8) {
+        self.state.lock().unwrap().shuffle = Some(seed);
+    }
+
     /// Returns the server's URL, `http://address`.
     pub fn endpoint(&self) -> &str {
         &self.url
@@ -146,6 +155,7 @@ async fn answer(
                 );
                 (inject, reply(status, text))
             }
+            inject @ Fault::Body(status, body) => (inject, reply(status, body)),
             inject => (inject, state.admit(&parts, body)),
         }
     };
@@ -312,7 +322,17 @@ impl State {
     fn list(&self, query: &BTreeMap<String, String>) -> Answer {
         let prefix = query.get("prefix").cloned().unwrap_or_default();
         let after = query.get("continuation-token").or(query.get("start-after")).cloned().unwrap_or_default();
-        let mut found = self.objects.iter().filter(|(key, _)| key.starts_with(&prefix) && **key > after);
+        let rank = |key: &str| match self.shuffle {
+            Some(seed) if !key.is_empty() => Md5::digest(format!("{seed}{key}")).to_vec(),
+            _ => key.as_bytes().to_vec(),
+        };
+        let mut found: Vec<_> = self
+            .objects
+            .iter()
+            .filter(|(key, _)| key.starts_with(&prefix) && rank(key) > rank(&after))
+            .collect();
+        found.sort_by_cached_key(|(key, _)| rank(key));
+        let mut found = found.into_iter();
         let most = query.get("max-keys").map_or(2, |most| most.parse::<usize>().unwrap().min(2));
         let page: Vec<_> = found.by_ref().take(most).collect();
         let mut text = String::from("<ListBucketResult>");

@@ -98,7 +98,8 @@ impl From<Failure> for Refusal {
 
 impl From<StoreError> for Refusal {
     fn from(error: StoreError) -> Self {
-        Reason::Unreadable.with(error)
+        let reason = if error.is_oversized() { Reason::Damaged } else { Reason::Unreadable };
+        reason.with(error)
     }
 }
 
