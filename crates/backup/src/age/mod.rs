@@ -28,6 +28,7 @@ const TAG_LEN: usize = 16;
 const STREAM_NONCE_LEN: usize = 16;
 /// The maximum header length, which is enough for thousands of recipients.
 const LONGEST_HEADER: usize = 1 << 20;
+const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// An encryption or decryption failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +56,45 @@ pub enum AgeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a valid age key: a public key begins with age1, a private key with AGE-SECRET-KEY-")]
 pub struct KeyError;
+
+/// Why a file of private keys cannot be used. No message repeats a line, which may be a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyFileError {
+    #[error(
+        "the file has no private key: pass the file that age-keygen wrote, with a line that begins with AGE-SECRET-KEY-"
+    )]
+    NoKey,
+    #[error(
+        "the private key is inside a comment, probably because line breaks were lost: put it on a line of its own"
+    )]
+    InComment,
+    #[error("the file is itself encrypted: decrypt it with `age -d` first")]
+    Encrypted,
+    #[error(
+        "line {0} is a public key: pass the file with the private key, which begins with AGE-SECRET-KEY-"
+    )]
+    Public(usize),
+    #[error(
+        "the private key on line {0} has a wrong checksum: check it for a typo, a line break or extra text"
+    )]
+    Mistyped(usize),
+    #[error("line {0} is neither a comment nor an age private key, which begins with AGE-SECRET-KEY-")]
+    Other(usize),
+}
+
+impl KeyFileError {
+    fn of_line(line: &str, number: usize) -> Self {
+        if line.starts_with("age1") {
+            Self::Public(number)
+        } else if line.starts_with(SECRET_PREFIX) {
+            Self::Mistyped(number)
+        } else if line.starts_with("age-encryption.org/") || line.contains("AGE ENCRYPTED FILE") {
+            Self::Encrypted
+        } else {
+            Self::Other(number)
+        }
+    }
+}
 
 /// A public key: `age1…`, or `age1pq1…` for a post-quantum one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,12 +158,20 @@ impl Identity {
     ///
     /// # Errors
     /// A line is not a valid key, or the file has no key.
-    pub fn read_all(text: &str) -> Result<Vec<Self>, KeyError> {
-        let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
-        let lines = lines
-            .filter(|line| !line.is_empty() && !line.starts_with('#') && !line.starts_with("AGE-PLUGIN-"));
-        let keys: Vec<Self> = lines.map(str::parse).collect::<Result<_, _>>()?;
-        if keys.is_empty() { Err(KeyError) } else { Ok(keys) }
+    pub fn read_all(text: &str) -> Result<Vec<Self>, KeyFileError> {
+        let mut keys = Vec::new();
+        for (number, line) in (1..).zip(text.lines()) {
+            let line = line.trim_start_matches('\u{feff}').trim();
+            if !line.is_empty() && !line.starts_with('#') && !line.starts_with("AGE-PLUGIN-") {
+                keys.push(line.parse().map_err(|_| KeyFileError::of_line(line, number))?);
+            }
+        }
+
+        match keys[..] {
+            [] if text.contains(SECRET_PREFIX) => Err(KeyFileError::InComment),
+            [] => Err(KeyFileError::NoKey),
+            _ => Ok(keys),
+        }
     }
 
     /// Returns the matching public key.

@@ -134,3 +134,22 @@ proptest! {
         prop_assert!(open(&[identity], &sealed).is_err());
     }
 }
+
+#[test]
+fn an_unusable_key_file_is_explained() {
+    use backup::age::KeyFileError::{Encrypted, InComment, Mistyped, NoKey, Other, Public};
+    let key = "AGE-SECRET-KEY-1EGTZVFFV20835NWYV6270LXYVK2VKNX2MMDKWYKLMGR48UAWX40Q2P2LM0";
+    let public = Identity::read_all(key).unwrap()[0].recipient();
+
+    for (text, expected) in [
+        (format!("{public}\n"), Public(1)),
+        (format!("# created\n{}", key.replace("EGT", "EGG")), Mistyped(2)),
+        (format!("{}\n{}", &key[..40], &key[40..]), Mistyped(1)),
+        (format!("# created # public key: {public} {key}"), InComment),
+        ("-----BEGIN AGE ENCRYPTED FILE-----".to_owned(), Encrypted),
+        (format!("{key}\n\nssh-ed25519 AAAA"), Other(3)),
+        ("# nothing".to_owned(), NoKey),
+    ] {
+        assert_eq!(Identity::read_all(&text).unwrap_err(), expected, "{text}");
+    }
+}
