@@ -1,8 +1,8 @@
 //! `snapshot status`: summarises a snapshot file or the database of a stopped member.
 //!
 //! The structure of the file is checked first. The hash is then the CRC-32C of each bucket's name, keys and values, in
-//! order. The key count includes only keys that exist at the newest revision. The SHA-256 checksum at the end of a
-//! snapshot file is not verified.
+//! order. The key count includes only keys that exist at the newest revision. Unlike in etcd, the SHA-256 checksum
+//! at the end of a snapshot file is verified, so that a file that passes can be restored.
 //!
 //! **Source**: etcd `etcdutl/snapshot/v3_snapshot.go` (`Status`).
 
@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::{BucketId, schema};
+use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
 use bolt::ReadTx;
 use cli::Invocation;
-use env::Disk;
+use env::{Disk, OpenMode};
 use gotext::quote;
 use types::{RecordKey, Version};
 
@@ -66,7 +67,7 @@ pub fn inspect<R>(invocation: &Invocation<R>, timeout: Duration) -> Result<(Form
 }
 
 fn status(disk: Arc<dyn Disk>, file: &std::path::Path, timeout: Duration) -> Result<Status, Failure> {
-    let tx = files::open_to_read(disk, file, timeout)?.read();
+    let tx = files::open_to_read(disk.clone(), file, timeout)?.read();
     let faults = tx.check();
     if !faults.is_empty() {
         let list: Vec<_> = faults.iter().map(ToString::to_string).collect();
@@ -76,7 +77,23 @@ fn status(disk: Arc<dyn Disk>, file: &std::path::Path, timeout: Duration) -> Res
             list.join("\n")
         )));
     }
+
+    verify_checksum(&*disk, file)?;
     examine(&tx)
+}
+
+fn verify_checksum(disk: &dyn Disk, file: &std::path::Path) -> Result<(), Failure> {
+    let opened = disk.open(file, OpenMode::Read).and_then(SnapshotFile::new);
+    let snapshot = opened.map_err(files::refused("open", file))?;
+    let verdict = snapshot.verify().map_err(files::refused("read", file))?;
+    if verdict == Verdict::Valid || snapshot.layout() == Layout::WithoutChecksum {
+        return Ok(());
+    }
+
+    Err(Failure::error(
+        "snapshot file integrity check failed. Its SHA-256 checksum is wrong or incomplete: copy the file again, or use \
+         another snapshot",
+    ))
 }
 
 fn examine(tx: &ReadTx) -> Result<Status, Failure> {
@@ -145,7 +162,6 @@ fn version(tx: &ReadTx) -> Result<String, Failure> {
 mod tests {
     use std::path::Path;
 
-    use env::OpenMode;
     use env::sim::SimDisk;
 
     use super::*;
@@ -188,6 +204,21 @@ mod tests {
         torn[8192..122_880].fill(0);
         let text = check(&torn).unwrap_err();
         assert!(text.starts_with("snapshot file integrity check failed. "), "{text}");
+    }
+
+    #[test]
+    fn a_file_that_a_restore_refuses_fails() {
+        let whole = snapshot();
+        let flipped = |position: usize| {
+            let mut bytes = whole.clone();
+            bytes[position] ^= 1;
+            bytes
+        };
+
+        let cut = whole[..whole.len() - 1].to_vec();
+        for bytes in [flipped(4000), flipped(whole.len() - 1), cut, [&whole[..], b"\n"].concat()] {
+            assert!(check(&bytes).unwrap_err().contains("SHA-256 checksum is wrong"));
+        }
     }
 
     #[test]

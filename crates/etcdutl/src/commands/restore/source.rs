@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 
 use backup::snapshot_file::{CHECKSUM_BYTES, CopyError, Layout, SnapshotFile, Verdict};
+use bolt::format::{MIN_PAGE_SIZE, Meta};
 use env::{Disk, File, OpenMode};
 
 use super::Material;
@@ -182,9 +183,15 @@ fn check_length(file: &Arc<dyn File>, path: &Path, skip_hash_check: bool) -> Res
         return Ok(snapshot);
     }
 
-    let mut start = [0; 32];
-    let hint = if file.read_at(&mut start, 0).is_ok() && start.starts_with(b"age-encryption.org/") {
+    let len = snapshot.database_len();
+    let mut start = vec![0; len.min(MIN_PAGE_SIZE as u64) as usize];
+    file.read_at(&mut start, 0).map_err(refused("read", path))?;
+    let is_whole = Meta::parse(&start).is_ok_and(|meta| meta.high_water * u64::from(meta.page_size) <= len);
+
+    let hint = if start.starts_with(b"age-encryption.org/") {
         "the file is encrypted; decrypt it first: age -d -i key.txt FILE | zstd -d > copy.db"
+    } else if !is_whole || snapshot.layout() == Layout::Irregular {
+        "the file is truncated, or is no snapshot: copy it again, or use another snapshot"
     } else {
         "a copy of member/snap/db has no checksum: add --skip-hash-check"
     };

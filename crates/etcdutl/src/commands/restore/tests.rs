@@ -177,6 +177,9 @@ fn files_that_are_no_snapshots_leave_nothing_behind() {
         &[],
         &format!("{without_hash}a copy of member/snap/db has no checksum: add --skip-hash-check"),
     );
+    for len in [61_440, 100_000, 122_890] {
+        check(&whole[..len], &[], &format!("{without_hash}the file is truncated"));
+    }
     let packed = [&[0x28, 0xb5, 0x2f, 0xfd][..], &[7; 100]].concat();
     check(&packed, &[], "s.db: the zstd file cannot be decompressed");
     check(&gzip(&whole)[..3000], &["--skip-hash-check"], "s.db: the gzip file cannot be decompressed");
