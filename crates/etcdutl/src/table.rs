@@ -27,7 +27,7 @@ const WAL_DIR: FlagSpec =
 
 /// The flags of `snapshot restore`.
 pub static RESTORE_FLAGS: &[FlagSpec] = &[
-    FlagSpec::path("config-file", "the member's configuration file, which supplies its name, peer URLs and directories; requires a new --initial-cluster-token, and --initial-cluster if the file's member list is missing or outdated"),
+    FlagSpec::path("config-file", "the member's configuration file, which supplies its name, peer URLs and directories; requires a new --initial-cluster-token, and --initial-cluster unless the file lists exactly the members of the backup"),
     FlagSpec::path("data-dir", "data directory to create (default: the value of --name followed by .etcd)"),
     FlagSpec::path("wal-dir", "WAL directory to create (default: inside the data directory)"),
     FlagSpec::new(

@@ -6,8 +6,8 @@
 //!
 //! | The file has | It is accepted if |
 //! |---|---|
-//! | A list | The list has exactly the peer URLs of the backup's members, or none of them |
-//! | No list | The backup has one member |
+//! | A list | The list has exactly the peer URLs of the backup's members |
+//! | No list | The file's own member is the only one in the backup |
 //! | `join` or discovery | Never, because the member has peers that the file does not name |
 
 use std::collections::BTreeSet;
@@ -36,13 +36,6 @@ enum Kind {
     Discovered,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    SameMembers,
-    OtherAddresses,
-    Refused,
-}
-
 impl FileList {
     /// `written` has the file's own values, and `config` also the defaults of this machine.
     pub(super) fn new(written: &Config, config: &Config) -> Result<Self, Failure> {
@@ -67,31 +60,20 @@ impl FileList {
     /// Compares the list with the members in the backup's database, and prints it if it is accepted.
     pub fn check(&self, backup: &bolt::ReadTx) -> Result<(), Failure> {
         let stored = stored_members(backup)?;
-        let verdict = self.judge(&stored);
-        if verdict == Verdict::Refused {
+        if !self.is_accepted(&stored) {
             return Err(Failure::error(self.refusal(&stored)));
         }
 
         announce(&self.members);
-        if verdict == Verdict::OtherAddresses {
-            eprintln!("hint: the backup has other members. Check that every restore prints the same list");
-        }
         Ok(())
     }
 
-    fn judge(&self, stored: &[Member]) -> Verdict {
+    fn is_accepted(&self, stored: &[Member]) -> bool {
         let in_file: BTreeSet<BTreeSet<_>> =
             self.members.iter().map(|(_, urls)| urls.iter().collect()).collect();
         let in_backup: BTreeSet<BTreeSet<_>> =
             stored.iter().map(|member| member.peer_urls.iter().collect()).collect();
-        let shares_url = in_file.iter().any(|own| in_backup.iter().any(|other| !own.is_disjoint(other)));
-
-        match self.kind {
-            Kind::Listed | Kind::Missing if in_file == in_backup => Verdict::SameMembers,
-            Kind::Listed if !shares_url => Verdict::OtherAddresses,
-            Kind::Missing if stored.len() == 1 => Verdict::OtherAddresses,
-            Kind::Listed | Kind::Missing | Kind::Discovered => Verdict::Refused,
-        }
+        self.kind != Kind::Discovered && in_file == in_backup
     }
 
     fn refusal(&self, stored: &[Member]) -> String {
@@ -108,8 +90,8 @@ impl FileList {
             "{} does not list the members of the backup, so the restored members might not form one cluster.\n  \
              The file has:   {in_file}\n  \
              The backup has: {in_backup}\n\
-             Pass the same list to every restore, and repeat any restore that has already succeeded. If the members \
-             have not changed since the backup, add:\n  --initial-cluster {}",
+             Pass the same --initial-cluster, with all members at their current addresses, to every restore, and repeat \
+             any restore that has already succeeded. If the members have not changed since the backup, add:\n  --initial-cluster {}",
             self.path,
             shell_word(&started)
         )
@@ -166,21 +148,22 @@ mod tests {
     #[test]
     fn only_a_list_that_all_files_can_be_expected_to_have_is_accepted() {
         for (line, backup, expected) in [
-            ("initial-cluster: m3=http://c:1,m1=http://a:1,renamed=http://b:1", THREE, Verdict::SameMembers),
-            ("initial-cluster: m1=http://a:1,m2=http://b:1", "x=http://x:1", Verdict::OtherAddresses),
-            ("initial-cluster: m1=http://a:1", THREE, Verdict::Refused),
-            ("initial-cluster: m1=http://a:1,m2=http://b:1", ONE, Verdict::Refused),
-            ("initial-cluster: m1=http://a:1,m2=http://b:1,m3=http://moved:1", THREE, Verdict::Refused),
-            ("initial-cluster: m1=http://a:1,m1=http://b:1,m3=http://c:1", THREE, Verdict::Refused),
-            ("", ONE, Verdict::SameMembers),
-            ("", "x=http://x:1", Verdict::OtherAddresses),
-            ("", THREE, Verdict::Refused),
-            ("initial-cluster:", "x=http://x:1,y=http://y:1", Verdict::Refused),
-            ("initial-cluster: ''", THREE, Verdict::Refused),
-            ("join: http://x:2", "x=http://x:1", Verdict::Refused),
-            ("discovery-srv: example.com", THREE, Verdict::Refused),
+            ("initial-cluster: m3=http://c:1,m1=http://a:1,renamed=http://b:1", THREE, true),
+            ("initial-cluster: m1=http://a:1,m2=http://b:1", "x=http://x:1", false),
+            ("initial-cluster: m1=http://a:1", "x=http://x:1,y=http://y:1,z=http://z:1", false),
+            ("initial-cluster: m1=http://a:1", THREE, false),
+            ("initial-cluster: m1=http://a:1,m2=http://b:1", ONE, false),
+            ("initial-cluster: m1=http://a:1,m2=http://b:1,m3=http://moved:1", THREE, false),
+            ("initial-cluster: m1=http://a:1,m1=http://b:1,m3=http://c:1", THREE, false),
+            ("", ONE, true),
+            ("", "x=http://x:1", false),
+            ("", THREE, false),
+            ("initial-cluster:", "x=http://x:1,y=http://y:1", false),
+            ("initial-cluster: ''", THREE, false),
+            ("join: http://x:2", "x=http://x:1", false),
+            ("discovery-srv: example.com", THREE, false),
         ] {
-            assert_eq!(file(line).judge(&stored(backup)), expected, "{line} with {backup}");
+            assert_eq!(file(line).is_accepted(&stored(backup)), expected, "{line} with {backup}");
         }
     }
 
