@@ -59,6 +59,7 @@ mod worker;
 use std::time::Duration;
 
 use backup::age::{KeyError, Recipient};
+use backup::keys::Keys;
 use backup::retention::{Policy, PolicyError};
 use backup::store::{OpenError, Store, check_url};
 use backup::{Schedule, ScheduleError};
@@ -102,6 +103,8 @@ pub struct Settings {
     spool_bytes: usize,
     recipients: Vec<Recipient>,
     policy: Policy,
+    /// Why nothing may be uploaded: encryption may have been requested, and would not happen.
+    refusal: Option<String>,
 }
 
 /// An invalid backup setting.
@@ -133,11 +136,6 @@ pub enum SettingsError {
         /// The reason why it was rejected.
         source: KeyError,
     },
-    /// `--backup-encrypt-to` is empty, most likely because a script expanded an unset variable.
-    #[error(
-        "--backup-encrypt-to is empty: set it to a public key (age1...), or remove the flag to store backups without encryption"
-    )]
-    NoKey,
 }
 
 impl Settings {
@@ -158,8 +156,15 @@ impl Settings {
         let cannot_verify = verify_schedule.is_some() && !recipients.is_empty();
         check_url(&config.url)?;
 
+        // A program that embeds a member builds its settings without `config::load`.
+        let mut refusal = config.refusal.clone();
+        if recipients.is_empty() && !config.encrypt_to.is_empty() {
+            refusal.get_or_insert_with(|| "--backup-encrypt-to is empty".to_owned());
+        }
+
         Ok(Some(Self {
             url: config.url.clone(),
+            refusal,
             cannot_verify,
             verify_schedule: if cannot_verify { None } else { verify_schedule },
             recipients,
@@ -181,20 +186,20 @@ impl Settings {
 /// Parses the values of `--backup-encrypt-to`.
 fn parse_recipients(keys: &[String]) -> Result<Vec<Recipient>, SettingsError> {
     let mut recipients = Vec::new();
-    for key in keys.iter().filter(|key| !key.is_empty()) {
+    for key in keys.iter().filter(|key| !key.trim().is_empty()) {
         let is_private = key.to_uppercase().contains("AGE-SECRET-KEY");
         let shown = if is_private { "AGE-SECRET-KEY-***" } else { key };
         recipients
             .push(key.trim().parse().map_err(|source| SettingsError::Key { key: shown.to_owned(), source })?);
     }
-
-    if recipients.is_empty() && !keys.is_empty() {
-        return Err(SettingsError::NoKey);
-    }
     Ok(recipients)
 }
 
 impl Options {
+    fn keys(&self) -> Keys {
+        Keys::new(&self.recipients)
+    }
+
     /// Returns whether the archive is a directory. Requests to a directory are free, but its mount can disappear at any
     /// time.
     fn is_directory(&self) -> bool {
@@ -215,7 +220,7 @@ mod tests {
         let with = |encrypt_to| {
             Settings::parse(&config::Backup { url: url.clone(), encrypt_to, ..config::Backup::default() })
         };
-        assert!(with(Vec::new()).unwrap().is_some());
-        assert!(matches!(with(vec![String::new()]), Err(SettingsError::NoKey)));
+        assert_eq!(with(Vec::new()).unwrap().unwrap().refusal, None);
+        assert!(with(vec![String::new()]).unwrap().unwrap().refusal.is_some());
     }
 }

@@ -67,9 +67,9 @@ impl Maintenance {
         self.passes.ignore_running_listing();
     }
 
-    /// Starts no full backup before this monotonic time.
-    pub fn postpone_full_backups(&mut self, until: Duration) {
-        self.full_backups.postpone(until);
+    /// Returns whether a required full backup has not been stored yet.
+    pub fn owes_full_backup(&self) -> bool {
+        self.full_backups.is_owed()
     }
 
     /// Counts an uploaded log object.

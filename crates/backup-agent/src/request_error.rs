@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use backup::PlanError;
 use backup::chunk::ChunkError;
+use backup::keys::KeyMismatch;
 use backup::layout::{FullName, MarkName, Name};
 use backup::records::RecordError;
 use backup::restore::RestoreError;
@@ -36,11 +37,8 @@ pub enum RequestError {
         size(*needed_bytes), size(*free_bytes)
     )]
     NoSpace { needed_bytes: u64, free_bytes: u64 },
-    #[error(
-        "the archive is encrypted, but this member has no --backup-encrypt-to and would upload unencrypted data. Set the \
-         flag, or send the request to another member"
-    )]
-    Unencrypted,
+    #[error(transparent)]
+    Encryption(#[from] KeyMismatch),
     #[error(transparent)]
     NoMemory(io::Error),
     #[error("mkdir {}: {}", path.display(), types::os_reason(source))]

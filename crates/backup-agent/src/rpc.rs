@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::member::BackupCall;
-use backup::claim;
 use backup::layout::{MarkName, Name};
 use backup::records::{self, Mark};
 use backup::store::{Created, Requests};
@@ -136,7 +135,8 @@ impl Dispatcher {
                 return Ok((handler.clone(), status.line));
             }
 
-            if let Some(error) = self.reporter.error(Operation::Log) {
+            if let Some(error) = self.reporter.error(Operation::Keys).or(self.reporter.error(Operation::Log))
+            {
                 return Err(RequestError::BackupFailing(error));
             }
             tokio::time::sleep(ATTACH_POLL_INTERVAL).await;
@@ -164,11 +164,9 @@ impl ArchiveHandler {
     }
 
     async fn take_full_backup(self: Arc<Self>, timeline: u64) -> Result<BackupNowResponse, RequestError> {
-        // This member's status can be 15 seconds old, so ask the archive whether encryption has been enabled.
+        // This member's status can be 15 seconds old, so ask the archive whether its keys have changed.
         let options = &self.full_uploader.options;
-        if options.recipients.is_empty() && claim::is_encrypted(&options.store, timeline).await? {
-            return Err(RequestError::Unencrypted);
-        }
+        options.keys().compare_with_archive(&options.store, timeline).await??;
 
         let name = self.full_uploader.clone().upload(None, timeline).await?;
         self.reporter.set_last_full(name.time);

@@ -27,6 +27,7 @@ use backup::age::AgeError;
 use backup::attach::AttachError;
 use backup::chunk::Rules;
 use backup::claim::{self, Claim, Role};
+use backup::keys::KeyMismatch;
 use backup::layout::Name;
 use backup::members;
 use backup::records::{self, Manifest, Shipper};
@@ -121,11 +122,8 @@ enum ShippingError {
     Wal(#[from] wal::Error),
     #[error("{0}: the object storage did not answer within {seconds} seconds", seconds = CLAIM_TIMEOUT.as_secs())]
     Timeout(String),
-    #[error(
-        "{0} is encrypted, but this member has no --backup-encrypt-to and would upload unencrypted data. Set the flag, or \
-         change --backup-url to begin an unencrypted archive"
-    )]
-    Unencrypted(String),
+    #[error(transparent)]
+    Keys(#[from] KeyMismatch),
 }
 
 impl ShippingError {
@@ -197,7 +195,9 @@ impl Shipping {
     }
 
     fn report_interruption(&mut self, error: &ShippingError) {
-        self.reporter.report_error(Operation::Log, &error.to_string());
+        let operation =
+            if matches!(error, ShippingError::Keys(_)) { Operation::Keys } else { Operation::Log };
+        self.reporter.report_error(operation, &error.to_string());
         self.reporter.start_step(WAITING);
         if error.is_outage() {
             self.unverified_since = None;
@@ -259,6 +259,7 @@ impl Shipping {
         }
 
         let attached = self.attach(contact).await?;
+        self.reporter.clear_error(Operation::Keys);
         let manifest = self.register().await?;
 
         let store = self.options.store.clone();
@@ -278,8 +279,7 @@ impl Shipping {
         };
         let claim = Claim::new(timeline, attached.epoch, own, self.host.now())
             .with_interval(self.renewal_interval())
-            .with_keys(&self.options.recipients)
-            .with_encryption(!self.options.recipients.is_empty());
+            .with_keys(self.options.keys());
         let state = ClaimState {
             claim,
             contact: LeaderContact::new(self.host.clone()),
@@ -354,7 +354,7 @@ impl Shipping {
             // would make that check fail.
             Err(
                 ShippingError::Attach(AttachError::Alive { .. } | AttachError::Superseded { .. })
-                | ShippingError::Unencrypted(_),
+                | ShippingError::Keys(_),
             ) => {
                 let stored = state.claim.stored();
                 Ok(state.claim.end(&store, stored).await?)

@@ -46,7 +46,7 @@ pub enum Operation {
     Verify,
     /// Flags that conflict.
     Settings,
-    /// Members that encrypt with different keys.
+    /// This member's encryption keys do not fit the archive.
     Keys,
     /// The errors that the uploading member reports, as shown on the other members.
     Remote,
@@ -67,8 +67,7 @@ impl Operation {
         Self::Remote,
     ];
     /// The operations that only the uploading member (the shipper) performs.
-    const OF_SHIPPER: [Self; 6] =
-        [Self::Lag, Self::Gap, Self::Full, Self::Maintenance, Self::Verify, Self::Keys];
+    const OF_SHIPPER: [Self; 5] = [Self::Lag, Self::Gap, Self::Full, Self::Maintenance, Self::Verify];
 
     fn metric_label(self) -> &'static str {
         self.texts().0
@@ -110,8 +109,8 @@ impl Operation {
             Self::Settings => ("settings", "a backup flag is ignored", "the backup flags are in effect"),
             Self::Keys => (
                 "keys",
-                "members encrypt backups with different keys",
-                "members encrypt backups with a common key",
+                "this member uploads no backups because of its encryption keys; it keeps serving",
+                "this member's encryption keys fit the backup archive",
             ),
             Self::Remote => (
                 "remote",

@@ -34,6 +34,8 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why the archive cannot be opened.
 #[derive(Debug, thiserror::Error)]
 enum CannotOpen {
+    #[error("{0}. Until then this member uploads nothing, so that no backup lacks its encryption")]
+    Refused(String),
     #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error(transparent)]
@@ -193,6 +195,10 @@ impl Worker {
     }
 
     async fn try_open(&self, destination: &Destination) -> Result<Store, CannotOpen> {
+        if let Some(refusal) = &self.settings.refusal {
+            return Err(CannotOpen::Refused(refusal.clone()));
+        }
+
         // The directory of an archive that the member has used must not be created again.
         let missing = if destination.expected()?.is_some() { Missing::Refused } else { Missing::Made };
         let url = self.settings.url.clone();

@@ -15,15 +15,14 @@
 //!   making progress. After 30 seconds of that, a member that [is in contact](Claim::set_in_contact) with the cluster takes
 //!   over. A holder that is in contact but uploads slowly gets ten minutes.
 //!
-//! A member without `--backup-encrypt-to` does not take over from one that encrypts. Members that have no
-//! encryption key in common report an error, unless their credentials cannot overwrite objects.
+//! A member never takes over from a holder whose [encryption keys](crate::keys) do not fit its own.
 
 use std::ops::RangeBounds;
 use std::time::{Duration, SystemTime};
 
 use types::MemberId;
 
-use crate::age::Recipient;
+use crate::keys::{KeyMismatch, Keys};
 use crate::layout::Name;
 use crate::records::{self, Renewal, Report, Shipper};
 use crate::store::{Created, Store, StoreError};
@@ -52,9 +51,6 @@ const PARTITIONED_TIMEOUT: Duration = Duration::from_secs(30);
 /// still in contact with its cluster.
 const STALLED_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How many of its last characters identify a public key in the claim record. A post-quantum key has about 2,000.
-const KEY_SUFFIX_LEN: usize = 12;
-
 /// One member's view of the upload claim of a timeline.
 #[derive(Debug)]
 pub struct Claim {
@@ -68,12 +64,6 @@ pub struct Claim {
     /// A member that is known to be unreachable. If it holds the claim, this member takes over without waiting for the
     /// claim to expire. It is cleared by a takeover, because that member may return and take the claim in its turn.
     gone: Option<MemberId>,
-    /// Whether this member encrypts what it uploads.
-    encrypts: bool,
-    /// This member's public keys, in the form of [`Renewal::common_keys`].
-    keys: Option<Vec<String>>,
-    /// Until when the previous holder may upload, because it has not yet noticed the takeover.
-    overlap_end: Duration,
     /// Whether the [`Report`] has changed since the last renewal. If so, the claim record is renewed early to publish
     /// it.
     has_update: bool,
@@ -108,19 +98,7 @@ impl Claim {
     pub fn new(line: u64, epoch: u64, own: Shipper, now: Duration) -> Self {
         let own = Renewal { shipper: own, ..Renewal::default() };
         let state = State::watching(None, now);
-        Self {
-            line,
-            own,
-            epoch,
-            state,
-            last_poll: None,
-            gone: None,
-            encrypts: false,
-            keys: None,
-            overlap_end: Duration::ZERO,
-            has_update: false,
-            can_overwrite: true,
-        }
+        Self { line, own, epoch, state, last_poll: None, gone: None, has_update: false, can_overwrite: true }
     }
 
     /// Sets the interval between two renewals. It is clamped to the range from [`INTERVAL`] to [`LONGEST_INTERVAL`].
@@ -130,38 +108,24 @@ impl Claim {
         self
     }
 
-    /// Sets whether this member encrypts its uploads. If so, its first claim record already says so, because members
-    /// that encrypt replace a holder that does not.
+    /// Sets the keys that this member encrypts to.
     #[must_use]
-    pub fn with_encryption(mut self, encrypts: bool) -> Self {
-        self.encrypts = encrypts;
+    pub fn with_keys(mut self, keys: Keys) -> Self {
+        self.own.keys = keys;
         self
     }
 
-    /// Sets this member's public keys. An encrypted object does not show its keys, so the claim record does.
-    #[must_use]
-    pub fn with_keys(mut self, recipients: &[Recipient]) -> Self {
-        let suffix = |key: String| key[key.len() - KEY_SUFFIX_LEN..].to_owned();
-        let keys: Vec<_> = recipients.iter().map(Recipient::to_string).map(suffix).collect();
-        self.keys = (!keys.is_empty()).then_some(keys);
-        self.reset_common_keys();
-        self
+    /// Returns the keys that the next renewal publishes.
+    pub fn keys_mut(&mut self) -> &mut Keys {
+        &mut self.own.keys
     }
 
-    /// Returns whether this member and the previous holders have no key in common. The newest entries then need a new
-    /// full backup, after which the caller must call [`reset_common_keys`](Self::reset_common_keys).
-    pub fn lacks_common_key(&self) -> bool {
-        self.own.common_keys.as_ref().is_some_and(Vec::is_empty)
-    }
-
-    /// Returns the monotonic time after which the previous holder begins no upload.
-    pub fn overlap_end(&self) -> Duration {
-        self.overlap_end
-    }
-
-    /// Records that a restore of the newest entries reads only objects that this member has encrypted.
-    pub fn reset_common_keys(&mut self) {
-        self.own.common_keys.clone_from(&self.keys);
+    /// Fails if this member cannot take over from the holder that the last poll has seen, because of their keys.
+    pub fn compare_keys(&self) -> Result<(), KeyMismatch> {
+        match &self.state {
+            State::Watching { seen: Some(record), .. } => self.own.keys.compare(record),
+            State::Watching { seen: None, .. } | State::Holding { .. } => Ok(()),
+        }
     }
 
     /// Sets the backup status that the next renewal publishes in the claim record. `stored` is the last archived index,
@@ -301,6 +265,9 @@ impl Claim {
             (*seen, *since) = (record.clone(), now);
         }
         if let Some(record) = record {
+            if self.own.keys.compare(&record).is_err() {
+                return Ok(Role::Waits(Some(record.shipper)));
+            }
             let (holder, own) = (&record.shipper, &mut self.own.shipper);
             // This member is not holding the claim. So if the record names this member as the holder, the record is
             // from before a restart, and the claim is free.
@@ -314,18 +281,15 @@ impl Claim {
             // This member is about to take over. Its first claim record only copies the outdated status of the previous
             // holder, so schedule an early renewal to publish the current status.
             self.has_update = true;
-            self.overlap_end = now + timeout(&record);
             if holder.shipped > own.shipped {
                 (own.shipped, own.until) = (holder.shipped, holder.until);
                 let report = record.report.clone().unwrap_or_default();
-                let encrypted = report.encrypted || self.encrypts;
+                // Members that encrypt replace a holder that does not, so the first record must already say so.
+                let encrypted = self.own.keys.encrypts();
                 self.own.report =
                     Some(Report { last_log: record.last_log(), encrypted, errors: Vec::new(), ..report });
             }
-            self.reset_common_keys();
-            if let (Some(common), Some(previous)) = (&mut self.own.common_keys, &record.common_keys) {
-                common.retain(|key| previous.contains(key));
-            }
+            self.own.keys.continue_from(&record.keys);
         }
         if !self.take_next(store).await? {
             return Ok(Role::Waits(None));
@@ -528,15 +492,16 @@ pub(crate) async fn last_renewal(
     Ok(found.and_then(|bytes| records::read(&bytes).ok()))
 }
 
-/// Returns whether the newest claim record of the timeline says that its holder encrypts.
-pub async fn is_encrypted(store: &Store, line: u64) -> Result<bool, StoreError> {
-    let record = last_renewal(store, &store.outline().await?, line).await?;
-    Ok(record.and_then(|record| record.report).is_some_and(|report| report.encrypted))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const A: &str = "age1xmwwc06ly3ee5rytxm9mflaz2u56jjj36s0mypdrwsvlul66mv4q47ryef";
+    const B: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
+
+    fn keys(public_keys: &[&str]) -> Keys {
+        Keys::new(&public_keys.iter().map(|key| key.parse().unwrap()).collect::<Vec<_>>())
+    }
 
     fn claim(member: u64) -> Claim {
         let own = Shipper {
@@ -682,19 +647,17 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_record_after_a_takeover_states_that_the_member_encrypts() {
-        let encrypted = Report { encrypted: true, ..Report::default() };
-        for (previous, encrypts, expected) in [
-            (Some(Report::default()), true, true),
-            (None, true, true),
-            (Some(Report::default()), false, false),
-            (Some(encrypted), false, true),
+        for (previous, own, expected) in [
+            (Some(Report::default()), &[A][..], true),
+            (None, &[A], true),
+            (Some(Report::default()), &[], false),
         ] {
             let store = Store::in_memory();
             let mut one = claim(1);
             one.own.report = previous;
             assert_eq!(poll(&store, &mut [&mut one], 0).await, [true]);
 
-            let mut two = claim(2).with_encryption(encrypts);
+            let mut two = claim(2).with_keys(keys(own));
             two.give_up_on(Some(MemberId(1)));
             let role = two.poll(&store, Duration::ZERO, (0, Moment::default())).await.unwrap();
             assert_eq!(role, Role::Ships);
@@ -755,48 +718,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_displaced_holder_stops_by_the_end_of_the_overlap() {
-        for interval in [INTERVAL, Duration::from_secs(10), LONGEST_INTERVAL] {
-            let store = Store::in_memory();
-            let claim_of = |member| {
-                let own =
-                    Shipper { member: MemberId(member), nonce: member.to_string(), ..Shipper::default() };
-                Claim::new(1, 0, own, Duration::ZERO)
-            };
-            let (mut displaced, mut successor) = (claim_of(1).with_interval(interval), claim_of(2));
-            let (now, stored) = (Duration::from_secs(100), (1, Moment(1)));
-            assert_eq!(displaced.poll(&store, now, stored).await.unwrap(), Role::Ships);
-
-            successor.give_up_on(Some(MemberId(1)));
-            assert_eq!(successor.poll(&store, now, stored).await.unwrap(), Role::Ships);
-            assert!(displaced.holds(now + interval) && !displaced.holds(successor.overlap_end()));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_change_of_keys_is_remembered_until_a_full_backup_follows() {
-        const A: &str = "age1xmwwc06ly3ee5rytxm9mflaz2u56jjj36s0mypdrwsvlul66mv4q47ryef";
-        const B: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
+    async fn even_a_free_claim_is_taken_only_with_a_key_of_its_last_holder() {
         let store = Store::in_memory();
-        for (case, keys, lacks_common_key, stores_full_backup) in [
-            ("unencrypted", &[][..], false, false),
-            ("encryption is enabled", &[A], false, false),
-            ("a key is added", &[A, B], false, false),
-            ("a wrong key", &[B], true, false),
-            ("the key is corrected", &[A], true, false),
-            ("a restart before the full backup", &[A], true, true),
-            ("a restart after the full backup", &[A], false, false),
+        for (case, own, takes_over, needs_full_backup, stores_full_backup) in [
+            ("unencrypted", &[][..], true, false, false),
+            ("encryption is enabled", &[A], true, false, false),
+            ("a wrong key", &[B], false, false, false),
+            ("no key", &[], false, false, false),
+            ("a key is added", &[A, B], true, true, false),
+            ("a restart before the full backup", &[B, A], true, true, true),
+            ("the old key is removed", &[B], true, false, false),
+            ("the old key alone", &[A], false, false, false),
         ] {
-            let keys: Vec<Recipient> = keys.iter().map(|key| key.parse().unwrap()).collect();
-            let own = Shipper { nonce: case.to_owned(), ..Shipper::default() };
-            let mut claim = Claim::new(1, 0, own, Duration::ZERO).with_keys(&keys);
+            let shipper = Shipper { nonce: case.to_owned(), ..Shipper::default() };
+            let mut claim = Claim::new(1, 0, shipper, Duration::ZERO).with_keys(keys(own));
             let stored = (1, Moment(1));
-            assert_eq!(claim.poll(&store, Duration::ZERO, stored).await.unwrap(), Role::Ships, "{case}");
-            assert_eq!(claim.lacks_common_key(), lacks_common_key, "{case}");
+
+            let role = claim.poll(&store, Duration::ZERO, stored).await.unwrap();
+            assert_eq!(
+                (role == Role::Ships, claim.compare_keys().is_ok()),
+                (takes_over, takes_over),
+                "{case}"
+            );
+            assert_eq!(claim.keys_mut().need_full_backup(), needs_full_backup, "{case}");
+
             if stores_full_backup {
-                claim.reset_common_keys();
-                claim.end(&store, stored).await.unwrap();
+                claim.keys_mut().full_backup_stored();
             }
+            claim.end(&store, stored).await.unwrap();
         }
     }
 }

@@ -11,6 +11,7 @@
 //! - [`maintenance`] merges and prunes: [`merge`] combines small objects, [`retention`] decides which objects expire,
 //!   and [`members`] combines the retention settings of all members.
 //! - [`attach`] decides which timeline a member continues, and [`claim`] elects the member that uploads.
+//! - [`keys`] decides whether a member's encryption keys fit the archive.
 //! - [`joining`] finds the restore point for a member whose restored cluster is already running.
 //! - [`timeline`] finds timelines that began from an empty cluster, and chooses the timeline for a restore.
 //! - [`gap`] finds changes that the archive should hold and cannot restore.
@@ -32,6 +33,7 @@ pub mod full;
 mod full_download;
 pub mod gap;
 pub mod joining;
+pub mod keys;
 pub mod layout;
 pub mod maintenance;
 pub mod members;

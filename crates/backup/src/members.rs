@@ -54,8 +54,6 @@ pub struct Combined {
     pub policy: Policy,
     /// The names of the members whose retention policy or upload interval differs from this member's.
     pub different: Vec<String>,
-    /// The names of the members that encrypt their uploads, but have no public key in common with this member.
-    pub other_keys: Vec<String>,
 }
 
 impl Settings {
@@ -96,7 +94,7 @@ impl Settings {
         members: &[MemberId],
         now: Moment,
     ) -> Result<Combined, StoreError> {
-        let mut combined = Combined { policy: self.policy(), different: Vec::new(), other_keys: Vec::new() };
+        let mut combined = Combined { policy: self.policy(), different: Vec::new() };
         let mut is_any_missing = false;
         for member in members.iter().filter(|member| **member != own) {
             let Some(Record { settings: other, .. }) = read(store, *member).await? else {
@@ -107,17 +105,6 @@ impl Settings {
             if (other.policy(), other.interval_ms) != (self.policy(), self.interval_ms) {
                 combined.different.push(other.name.clone());
             }
-            let both_encrypt = !self.encrypt_to.is_empty() && !other.encrypt_to.is_empty();
-            if both_encrypt && !other.encrypt_to.iter().any(|key| self.encrypt_to.contains(key)) {
-                combined.other_keys.push(other.name);
-            }
-        }
-        // If this member's own record in the archive is outdated, its credentials probably cannot overwrite objects.
-        // The records of the other members are then probably outdated too, so do not report that their keys differ.
-        if !combined.other_keys.is_empty()
-            && read(store, own).await?.is_some_and(|record| record.settings != *self)
-        {
-            combined.other_keys.clear();
         }
         if is_any_missing {
             let record = read(store, own).await?.filter(|record| record.settings == *self);
@@ -184,7 +171,6 @@ mod tests {
 
     const HOUR: u64 = 3600 * 1000;
     const KEY: &str = "age1xmwwc06ly3ee5rytxm9mflaz2u56jjj36s0mypdrwsvlul66mv4q47ryef";
-    const OTHER_KEY: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
 
     fn policy(retention: &str, keep: &str) -> Policy {
         Policy::parse(retention, keep).unwrap()
@@ -235,16 +221,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_without_a_common_key_are_named() {
-        let (store, policy) = (Store::in_memory(), policy("30d", ""));
-        let first = start(&store, 1, policy, &[KEY], 0).await;
-        for (member, keys) in [(2, &[OTHER_KEY, KEY][..]), (3, &[OTHER_KEY]), (4, &[])] {
-            start(&store, member, policy, keys, 0).await;
-        }
-        assert_eq!(combined(&store, &first, 4, 1).await.other_keys, ["m3"]);
-    }
-
-    #[tokio::test]
     async fn the_record_matches_its_fixture() {
         let store = Store::in_memory();
         start(&store, 0xab, policy("30d", "daily=7,weekly=4"), &[KEY], 1).await;
@@ -263,14 +239,5 @@ mod tests {
             let extended = removed.extend_policy(&store, short, &[MemberId(1)], now).await.unwrap();
             assert_eq!(extended, expected, "{hour}");
         }
-    }
-
-    #[tokio::test]
-    async fn keys_are_not_compared_if_the_own_record_is_outdated() {
-        let (store, policy) = (Store::in_memory(), policy("30d", ""));
-        start(&store, 1, policy, &[KEY], 0).await;
-        start(&store, 2, policy, &[KEY], 0).await;
-        let rotated = Settings::new("m1", &policy, Duration::from_secs(1), &[OTHER_KEY.parse().unwrap()]);
-        assert!(combined(&store, &rotated, 2, 1).await.other_keys.is_empty());
     }
 }

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{ClusterId, MemberId};
 
+use crate::keys::Keys;
 use crate::layout::Name;
 use crate::store::{Store, StoreError};
 use crate::{Catalog, FORMAT, IMPORT_FORMAT, Moment};
@@ -151,10 +152,8 @@ pub(crate) struct Renewal {
     pub interval_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<Report>,
-    /// The last characters of each public key that every holder has used since a full backup. If the list is empty, no
-    /// single private key restores the newest entries. It is absent without encryption, and in older releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub common_keys: Option<Vec<String>>,
+    #[serde(flatten)]
+    pub keys: Keys,
 }
 
 impl Renewal {
@@ -309,7 +308,7 @@ mod tests {
             renewed: Moment(6),
             interval_ms: 30_000,
             report,
-            common_keys: Some(Vec::new()),
+            keys: Keys { common: Some(Vec::new()), own: Some(vec!["6mv4q47ryef0".to_owned()]) },
         };
         assert_eq!(read::<Renewal>(&write(&new)).unwrap(), new);
         assert_eq!(read::<Shipper>(&write(&new)).unwrap(), shipper);
@@ -371,13 +370,14 @@ mod tests {
             renewed: Moment(6000),
             interval_ms: 30_000,
             report: Some(report),
-            common_keys: None,
+            keys: Keys::default(),
         };
         assert_eq!(write(&record), fixture);
         assert_eq!(read::<Renewal>(fixture.as_bytes()).unwrap(), record);
 
         let fixture = include_str!("../tests/golden/records-format-2/shipper-with-keys.json");
-        let record = Renewal { common_keys: Some(vec!["6mv4q47ryef0".to_owned()]), ..record };
+        let keys = Keys { common: Some(vec!["6mv4q47ryef0".to_owned()]), own: None };
+        let record = Renewal { keys, ..record };
         assert_eq!(write(&record), fixture);
         assert_eq!(read::<Renewal>(fixture.as_bytes()).unwrap(), record);
     }

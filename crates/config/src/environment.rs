@@ -1,7 +1,8 @@
 //! Reads settings from environment variables, whose names are `ETCD_` followed by the flag name.
 //!
-//! An empty variable is treated as unset. Giving both a flag and its variable is an error, even if the variable is
-//! empty. An unknown `ETCD_*` variable causes a warning.
+//! An empty variable is treated as unset, except by `encryption`.
+//! Giving both a flag and its variable is an error, even if the variable is empty.
+//! An unknown `ETCD_*` variable causes a warning.
 //!
 //! Environment files that were written for a shell or on Windows leave quotes, spaces and carriage returns around
 //! values. These are stripped, except from the settings in `VERBATIM`: a member that already runs with such a value
@@ -25,8 +26,6 @@ pub type Variables = [(String, String)];
 /// such a value would select another directory, change the member and cluster IDs, or alter a password. `name` is
 /// included because the default data directory is derived from it.
 const VERBATIM: [&str; 5] = ["name", "data-dir", "wal-dir", "initial-cluster-token", "discovery-password"];
-
-const ENCRYPT_TO: &str = "ETCD_BACKUP_ENCRYPT_TO";
 
 /// The results of reading the environment, other than the values stored in the configuration.
 #[derive(Default)]
@@ -69,9 +68,6 @@ pub(super) fn read(variables: &Variables, given: &BTreeSet<&'static str>, config
         && get(&variables, "ETCD_BACKUP_URL").is_none_or(|url| strip_quotes(url).is_empty())
     {
         ignore_backup(&mut variables, &mut read);
-    } else if get(&variables, ENCRYPT_TO).is_some_and(|keys| strip_quotes(keys).is_empty()) {
-        let notice = Notice::warn("the environment variable is empty, so backups are not encrypted");
-        read.notices.push(notice.field("variable-name", ENCRYPT_TO));
     }
     let mut used = BTreeSet::new();
     for name in names() {

@@ -20,7 +20,7 @@ use super::rollback::LenientValue;
 use super::table::{SETTINGS, Setting, Slot, flag};
 use super::url::Url;
 use super::yaml::{self, Entry, Node, ScalarType, SyntaxError, Value};
-use super::{advice, decode, suggest};
+use super::{advice, decode, encryption, suggest};
 
 /// The paths of keys whose value is a mapping of further keys.
 const MAPPINGS: [&str; 9] = [
@@ -77,9 +77,18 @@ pub(super) fn read(path: &str, bytes: &[u8], config: &mut Config) -> Result<Vec<
     let mut notices = reader.notices;
     if let Some(line) = document.ignored_from {
         notices.push(file.warn(line, "only the first document of the configuration file is read"));
+        if text.lines().skip(line - 1).any(|line| line.trim_start().starts_with(encryption::SETTING)) {
+            let problem = format!("{} is in a second document, which is ignored", encryption::SETTING);
+            config.backup.refusal = Some(format!("{path}, line {line}: {problem}"));
+        }
     }
     apply_dependent_defaults(config);
     Ok(notices)
+}
+
+/// Returns whether an entry is meant to be no setting: it defines a YAML anchor, or is an `x-` extension key.
+fn is_extension(block: &str, entry: &Entry) -> bool {
+    (block.is_empty() && entry.node.has_anchor) || entry.key.starts_with("x-")
 }
 
 /// Applies the defaults that depend on other keys.
@@ -187,6 +196,9 @@ impl<'r> Reader<'r> {
         if block.is_empty() {
             self.config.given.insert(key.to_lowercase());
         }
+        if setting_at(&path).is_none() && !MAPPINGS.iter().any(|known| known.eq_ignore_ascii_case(&path)) {
+            self.check_unknown_backup_key(block, entry);
+        }
         if node.value == Value::Null {
             // etcd 3.6 panics on some experimental keys without a value.
             let removed = removed::find(&path.to_lowercase());
@@ -257,10 +269,18 @@ impl<'r> Reader<'r> {
         }
     }
 
-    /// Warns about an unknown key, unless it defines a YAML anchor or is an `x-` extension key.
+    /// Stops uploads if an unknown key may have been meant to encrypt them.
+    fn check_unknown_backup_key(&mut self, block: &str, entry: &Entry) {
+        if encryption::resembles_backup_setting(entry) && !is_extension(block, entry) {
+            let (file, line, key) = (self.file.0, entry.line, path_of(block, &entry.key));
+            self.config.backup.refusal =
+                Some(format!("{file}, line {line}: the key {key} is unknown: correct it or remove it"));
+        }
+    }
+
     fn warn_unknown_key(&mut self, block: &str, entry: &Entry) {
         let Entry { key, line, node, .. } = entry;
-        if (block.is_empty() && node.has_anchor) || key.starts_with("x-") || key == WITHOUT_EFFECT {
+        if is_extension(block, entry) || key == WITHOUT_EFFECT {
             return;
         }
         let notice = self.file.warn(*line, "unknown key in the configuration file is ignored");

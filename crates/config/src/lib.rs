@@ -18,6 +18,7 @@ mod advice;
 pub mod auth_token;
 mod cautious;
 mod decode;
+mod encryption;
 mod environment;
 mod file;
 mod flags;
@@ -141,6 +142,8 @@ pub struct Backup {
     pub retention: String,
     /// The full backups to keep beyond the retention period, such as `daily=7`.
     pub keep: String,
+    /// Why the member must upload nothing: a setting that may ask for encryption has no effect. [`load`] sets it.
+    pub refusal: Option<String>,
 }
 
 /// The settings of the server log.
@@ -501,6 +504,7 @@ impl Default for Backup {
             encrypt_to: Vec::new(),
             retention: "30d".to_owned(),
             keep: String::new(),
+            refusal: None,
         }
     }
 }

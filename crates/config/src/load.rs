@@ -188,6 +188,9 @@ pub fn load(
             notices.retain(|notice| notice.msg != removed::REPLACED_IN_3_6);
         }
     }
+    if let Some(refusal) = super::encryption::refusal(&loaded.config, variables) {
+        loaded.config.backup.refusal = Some(refusal);
+    }
     loaded.failure = result.err();
     Outcome::Start(Box::new(loaded))
 }

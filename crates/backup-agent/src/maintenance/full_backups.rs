@@ -7,7 +7,7 @@
 //! | The timeline has no full backup to replay entries on | `timeline_has_one` | Yes |
 //! | A tool has changed the database offline | `required_index`, and [`Shipping::has_offline_change`] | Yes |
 //! | The archive has a *gap*: it lacks a range of entries | `required_index` | No: the next shipper finds the gap |
-//! | Earlier uploads have no key in common with this member | `required_index` | No: the claim record tells the next shipper |
+//! | This member has an encryption key that earlier uploads lack | `required_index` | No: the claim record tells the next shipper |
 
 use std::time::Duration;
 
@@ -37,8 +37,6 @@ pub(super) struct FullBackups {
     required_index: Option<u64>,
     running: Option<JoinHandle<Result<FullName, FullBackupError>>>,
     next_start: Duration,
-    /// No full backup starts before this time, not even an owed one.
-    postponed_until: Duration,
     /// The number of consecutive failed full backups.
     failures: u32,
     stopping: watch::Receiver<bool>,
@@ -53,7 +51,6 @@ impl FullBackups {
             required_index: None,
             running: None,
             next_start: shipping.host.now() + shipping.until_full_backup(last_full),
-            postponed_until: AT_ONCE,
             failures: 0,
             stopping: shipping.stopping.clone(),
         }
@@ -82,10 +79,6 @@ impl FullBackups {
         }
     }
 
-    pub fn postpone(&mut self, until: Duration) {
-        self.postponed_until = until;
-    }
-
     /// Stops relying on the last full backup, so that the next one is taken even if the cluster is idle.
     pub fn forget_last(&mut self) {
         self.last = None;
@@ -101,7 +94,7 @@ impl FullBackups {
     pub fn start_if_due(&mut self, shipping: &Shipping, timeline: u64, has_unlimited_retention: bool) {
         let now = shipping.host.now();
         let is_too_late = shipping.is_stopping() && !self.must_finish_before_stop(shipping);
-        if self.running.is_some() || now < self.next_start.max(self.postponed_until) || is_too_late {
+        if self.running.is_some() || now < self.next_start || is_too_late {
             return;
         }
 
@@ -211,22 +204,6 @@ mod tests {
             [0, 1, 5, 9, u32::MAX].map(|failures| backoff(failures).as_secs()),
             [10, 20, 320, 3600, 3600]
         );
-    }
-
-    #[tokio::test]
-    async fn an_owed_full_backup_can_be_postponed() {
-        let member = Stalled::new();
-        let shipping = &member.shipping;
-        let mut backups = FullBackups::new(shipping, Some(Moment(1000)));
-        backups.postpone(shipping.host.now() + RETRY_DELAY);
-        backups.require(3);
-
-        backups.start_if_due(shipping, 1, false);
-        assert!(backups.running.is_none() && backups.is_owed());
-
-        backups.postpone(shipping.host.now());
-        backups.start_if_due(shipping, 1, false);
-        assert!(backups.running.is_some());
     }
 
     #[tokio::test]

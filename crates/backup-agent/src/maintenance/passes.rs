@@ -178,22 +178,6 @@ impl Passes {
                 "url" => shipping.options.store.url(), "members" => combined.different.join(","));
         }
         self.different = combined.different;
-
-        if combined.other_keys.is_empty() {
-            shipping.reporter.clear_error(Operation::Keys);
-            return;
-        }
-
-        let error = format!(
-            "--backup-encrypt-to of member {} has no key in common with that of {}, so a single private key may not be enough to restore \
-             the archive. Give all members the same keys, then run etcdctl backup now",
-            shipping.name,
-            combined.other_keys.join(", ")
-        );
-        shipping.reporter.report_error(Operation::Keys, &error);
-        // Force another maintenance pass even if the cluster is idle. Each pass compares the keys again, so the error
-        // clears soon after `--backup-encrypt-to` is corrected.
-        self.is_forced = true;
     }
 
     /// Reports the result of a successful pass, and schedules the next one.

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use backup::attach::{AttachError, Attached, Known, Own, Situation, attach_with};
 use backup::chunk::{Header, fingerprint};
+use backup::keys::KeyMismatch;
 use backup::redact::redacted;
 use env::Random as _;
 use env::real::OsRandom;
@@ -132,7 +133,7 @@ impl Shipping {
 
         match attached {
             Ok(attached) => {
-                self.check_encryption(is_encrypted.get(&attached.line).copied()).await?;
+                self.check_keys(attached.line, is_encrypted.get(&attached.line).copied()).await?;
                 Ok(Attempt::Attached(attached))
             }
             Err(AttachError::Behind) => Ok(behind),
@@ -144,14 +145,17 @@ impl Shipping {
         }
     }
 
-    /// Fails if this member has no keys, and the timeline is encrypted. `is_encrypted` is `None` for a timeline without
-    /// log entries, such as that of a restored cluster. The archive's newest full backup then decides.
-    async fn check_encryption(&self, is_encrypted: Option<bool>) -> Result<(), ShippingError> {
+    /// Fails if this member's keys do not fit the archive.
+    ///
+    /// A copied archive has no claim records, so a member without keys also looks at the objects. `is_encrypted` is `None`
+    /// for a timeline without log entries, such as that of a restored cluster. The newest full backup then decides.
+    async fn check_keys(&self, timeline: u64, is_encrypted: Option<bool>) -> Result<(), ShippingError> {
+        let store = &self.options.store;
+        self.options.keys().compare_with_archive(store, timeline).await??;
         if !self.options.recipients.is_empty() {
             return Ok(());
         }
 
-        let store = &self.options.store;
         let is_encrypted = match is_encrypted {
             Some(is_encrypted) => is_encrypted,
             None => {
@@ -160,7 +164,7 @@ impl Shipping {
                 newest.is_some_and(|full| full.name.encrypted)
             }
         };
-        if is_encrypted { Err(ShippingError::Unencrypted(store.url().to_owned())) } else { Ok(()) }
+        if is_encrypted { Err(KeyMismatch::NoKey.into()) } else { Ok(()) }
     }
 
     /// Waits until this member has applied `index`, or has applied everything that was committed before `seen`. This

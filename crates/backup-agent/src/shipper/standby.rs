@@ -59,10 +59,8 @@ impl Shipping {
                     Role::Waits(other) => other,
                 };
 
+                state.claim.compare_keys()?;
                 let report = state.claim.reported();
-                if self.options.recipients.is_empty() && report.is_some_and(|report| report.encrypted) {
-                    return Err(ShippingError::Unencrypted(self.options.store.url().to_owned()));
-                }
                 self.tap.close();
 
                 holder = other.as_ref().map(|other| other.member);

@@ -207,14 +207,8 @@ impl Shipping {
             );
             maintenance.require_full_backup(chunker.stored.index);
         }
-        if state.claim.lacks_common_key() {
-            let error = "--backup-encrypt-to has no key in common with earlier uploads, and no full backup follows them yet";
-            self.reporter.report_error(Operation::Gap, error);
-            // An upload with the other key that followed the full backup would make it useless. An offline change cannot
-            // wait, because the archive has no other record of it.
-            if !self.has_offline_change() {
-                maintenance.postpone_full_backups(state.claim.overlap_end());
-            }
+        if state.claim.keys_mut().need_full_backup() {
+            log::info!("taking a full backup, because --backup-encrypt-to has a new key");
             maintenance.require_full_backup(chunker.stored.index);
         }
         (chunker, maintenance)
@@ -283,7 +277,7 @@ impl Shipping {
         maintenance.finish_needed_full_backup(self, chunker.timeline).await;
 
         self.check_mount(&state).await?;
-        let stored = self.report(&mut state, chunker);
+        let stored = self.report(&mut state, chunker, maintenance);
         Ok(state.claim.end(&self.options.store, stored).await?)
     }
 
@@ -297,10 +291,10 @@ impl Shipping {
 
     /// Sets the backup status that the next renewal of the upload claim publishes. Returns the last archived index and
     /// the time up to which the archive is complete.
-    fn report(&self, state: &mut ClaimState, chunker: &Chunker) -> (u64, Moment) {
-        // Only a full backup clears the error that `begin` has reported.
-        if state.claim.lacks_common_key() && self.reporter.error(Operation::Gap).is_none() {
-            state.claim.reset_common_keys();
+    fn report(&self, state: &mut ClaimState, chunker: &Chunker, maintenance: &Maintenance) -> (u64, Moment) {
+        // `begin` has required a full backup if the keys need one.
+        if !maintenance.owes_full_backup() {
+            state.claim.keys_mut().full_backup_stored();
         }
 
         let encrypted = !self.options.recipients.is_empty();
@@ -317,7 +311,7 @@ impl Shipping {
         maintenance: &mut Maintenance,
     ) -> Result<Renewal, ShippingError> {
         state.poll_leader();
-        let stored = self.report(state, chunker);
+        let stored = self.report(state, chunker, maintenance);
         if !state.claim.is_due(self.host.now()) {
             return Ok(Renewal::Kept);
         }

@@ -138,8 +138,7 @@ fn the_member_that_uploads_knows_the_settings_of_the_others() -> anyhow::Result<
     let (place, program) = (Place::directory()?, subject_as("3.7"));
     let mut cluster =
         Cluster::start_with(&[&program; 3], &["--backup-url", &place.url], |number, member| {
-            let (retention, key) = if number == 0 { ("1h", OTHER_RECIPIENT) } else { ("30d", RECIPIENT) };
-            member.add_args(&["--backup-retention", retention, "--backup-encrypt-to", key]);
+            member.add_args(&["--backup-retention", if number == 0 { "1h" } else { "30d" }]);
             Ok(())
         })?;
     for member in &cluster.members {
@@ -149,28 +148,71 @@ fn the_member_that_uploads_knows_the_settings_of_the_others() -> anyhow::Result<
     let name = status(&cluster.members[0])?.shipper_name;
     let shipper: usize = name.trim_start_matches('n').parse()?;
     restart(&mut cluster.members[shipper], &[])?;
-    cluster.members.iter().try_for_each(|member| wait_error(member, "has no key in common"))?;
-    let logs = cluster.members.iter().map(|member| std::fs::read_to_string(member.log_file()));
-    ensure!(logs.collect::<Result<String, _>>()?.contains("the longest retention applies"));
+    eventually("the different retention is logged", || {
+        let logs = cluster.members.iter().map(|member| std::fs::read_to_string(member.log_file()));
+        Ok(logs.collect::<Result<String, _>>()?.contains("the longest retention applies"))
+    })
+}
+
+fn restore_with_identity(place: &Place) -> anyhow::Result<String> {
+    let identity = place.dir().join("key.txt");
+    std::fs::write(&identity, IDENTITY)?;
+    place.expect(0, &format!("restore --dry-run --identity {}", identity.display()))
+}
+
+#[test]
+fn a_member_with_a_wrong_or_empty_key_serves_and_uploads_nothing() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member =
+        Member::prepare(&subject_as("3.7"), &["--backup-url", &place.url], &place.dir().join("m"))?;
+    for (key, error) in [
+        ("", Some("ETCD_BACKUP_ENCRYPT_TO is empty")),
+        (RECIPIENT, None),
+        (OTHER_RECIPIENT, Some("has no key in common")),
+        (RECIPIENT, None),
+    ] {
+        member.set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", key)]);
+        member.run()?;
+        run(&member, &["put", "key", "value"])?;
+        match error {
+            Some(error) => {
+                wait_error(&member, error)?;
+                ensure!(expect(&member, 1, "backup now")?.contains(error));
+            }
+            None => wait_healthy(&member)?,
+        }
+        member.stop()?;
+    }
+
+    let said = restore_with_identity(&place)?;
+    ensure!(said.contains("to revision 5"), "{said}");
+    ensure!(place.run(&["restore", &place.url, "--dry-run"])?.code != 0, "a restore needs the key");
     Ok(())
 }
 
 #[test]
-fn a_healthy_backup_restores_after_a_member_has_uploaded_with_a_wrong_key() -> anyhow::Result<()> {
+fn a_key_rotation_reports_no_error_and_ends_with_only_the_new_key() -> anyhow::Result<()> {
     let place = Place::directory()?;
     let mut member =
         Member::prepare(&subject_as("3.7"), &["--backup-url", &place.url], &place.dir().join("m"))?;
-    for key in [RECIPIENT, OTHER_RECIPIENT, RECIPIENT] {
-        member.set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", key)]);
+    for keys in [OTHER_RECIPIENT, &format!("{OTHER_RECIPIENT},{RECIPIENT}"), RECIPIENT] {
+        member.set_variables(&[("ETCD_BACKUP_ENCRYPT_TO", keys)]);
         member.run()?;
-        run(&member, &["put", "key", key])?;
+        run(&member, &["put", "key", keys])?;
+        if keys.contains(',') {
+            run(&member, &["backup", "now"])?;
+        }
         wait_healthy(&member)?;
         member.stop()?;
+
+        let log = std::fs::read_to_string(member.log_file())?;
+        ensure!(
+            !log.lines().any(|line| line.contains(r#""level":"error""#) && line.contains("backup")),
+            "{log}"
+        );
     }
 
-    let identity = place.dir().join("key.txt");
-    std::fs::write(&identity, IDENTITY)?;
-    let said = place.expect(0, &format!("restore --dry-run --identity {}", identity.display()))?;
+    let said = restore_with_identity(&place)?;
     ensure!(said.contains("to revision 4"), "{said}");
     Ok(())
 }
