@@ -186,7 +186,16 @@ fn a_member_with_a_wrong_or_empty_key_serves_and_uploads_nothing() -> anyhow::Re
 
     let said = restore_with_identity(&place)?;
     ensure!(said.contains("to revision 5"), "{said}");
-    ensure!(place.run(&["restore", &place.url, "--dry-run"])?.code != 0, "a restore needs the key");
+
+    let archive = place.dir().join("archive");
+    for full in std::fs::read_dir(archive.join("full"))? {
+        ensure!(full?.file_name().to_string_lossy().ends_with(".age"), "a full backup is not encrypted");
+    }
+    for object in std::fs::read_dir(archive.join("log/0"))? {
+        for chunk in backup::chunk::Chunks::new(std::fs::read(object?.path())?.into()) {
+            ensure!(chunk?.header.is_encrypted(), "a log object is not encrypted");
+        }
+    }
     Ok(())
 }
 
