@@ -11,6 +11,8 @@
 //! A member can apply an entry before its WAL shows that the entry is committed. A read of the WAL therefore takes a
 //! *witness*: an applied entry, whose presence in the WAL shows that all entries before it are committed.
 //!
+//! Entries that follow an offline change of the users are skipped too, up to the next full backup: see [`Skip`].
+//!
 //! Invariant: entries are uploaded in order, and every gap is followed by a full backup.
 
 use std::collections::VecDeque;
@@ -19,13 +21,14 @@ use std::time::Duration;
 
 use backup::Moment;
 use backup::age::AgeError;
-use backup::chunk::{Builder, Header, Provenance};
+use backup::chunk::{Builder, Header};
 use backup::redact::redacted;
 use bytes::Bytes;
 use types::{Entry, LogPosition};
 
+use crate::clocks::Dated;
 use crate::completeness::Completeness;
-use crate::entry_times::{EntryTimes, Reading, provenance};
+use crate::entry_times::{EntryTimes, provenance};
 use crate::shipper::Shipping;
 use crate::status::Operation;
 use crate::tap::Batch;
@@ -54,6 +57,17 @@ pub struct Chunker {
     missing: Option<Missing>,
     /// The encoded chunk that has not been uploaded yet.
     chunk: Option<(Header, Bytes)>,
+    pub skip: Option<Skip>,
+}
+
+/// Entries that no full backup leads to, because the one after an offline change could not be stored. Their replay would
+/// give a wrong result, so the archive must have a gap there.
+#[derive(Clone, Copy)]
+pub struct Skip {
+    /// The last entry before the change.
+    pub after: u64,
+    /// The last entry that the next full backup is certain to include.
+    pub last: LogPosition,
 }
 
 /// The last applied entry at some time.
@@ -102,6 +116,7 @@ impl Chunker {
             waiting: VecDeque::new(),
             missing: None,
             chunk: None,
+            skip: None,
         }
     }
 
@@ -139,6 +154,11 @@ impl Chunker {
             return Ok(Next::Chunk);
         }
 
+        if let Some(Skip { last, .. }) = self.skip.take_if(|skip| skip.after <= self.stored.index) {
+            let first = std::mem::replace(&mut self.stored, last).index + 1;
+            return Ok(Next::Gap(first, last.index));
+        }
+
         // Taking batches only when none are waiting keeps `waiting` within the tap's size limit.
         if self.waiting.is_empty() {
             self.waiting = shipping.tap.take();
@@ -154,7 +174,8 @@ impl Chunker {
         let last_untapped =
             self.waiting.front().map_or(tapped.applied.index, |batch| batch.first_index() - 1);
         if next <= last_untapped {
-            return self.next_from_wal(shipping, last_untapped, times);
+            let last = self.skip.map_or(last_untapped, |skip| skip.after.min(last_untapped));
+            return self.next_from_wal(shipping, last, times);
         }
 
         self.missing = None;
@@ -169,8 +190,9 @@ impl Chunker {
 
     /// Samples the last applied entry, and returns up to which entry the tap must have received everything.
     fn poll(&mut self, shipping: &Shipping, times: &mut EntryTimes) -> Poll {
-        let now = Poll { time: shipping.host.wall_clock(), applied: shipping.backend.consistent_position() };
-        times.record(Reading::take(now.applied.index, &*shipping.host), Moment::default());
+        let clocks = shipping.host.clocks();
+        let now = Poll { time: clocks.now().earliest, applied: shipping.backend.consistent_position() };
+        times.record(now.applied.index, clocks.now().latest, Moment::default());
         let before = std::mem::replace(&mut self.last_poll, now);
 
         // The apply thread passes an entry to the tap shortly after applying it. A stopping member applies no more.
@@ -243,12 +265,17 @@ impl Chunker {
     fn encode_batches(&mut self, shipping: &Shipping, times: &EntryTimes) -> (Builder, Option<i64>) {
         let is_only_member = shipping.host.is_only_member();
         let unarchived_since = self.unarchived_since;
+        // A batch that precedes the first reading of another clock is confirmed by it, or else has been discarded.
+        let is_confirmed_now = shipping.host.clocks().now().is_confirmed;
         let provenance_of = |batch: &Batch| {
-            let first = batch.first_index();
-            if is_only_member && !times.may_follow_clock_step(first) {
-                return Provenance::Recorded;
-            }
-            provenance(times.earliest(first).unwrap_or(unarchived_since), batch.time)
+            let Dated { earliest, latest, is_confirmed } = batch.time;
+            let committed_after = times.earliest(batch.first_index()).unwrap_or(unarchived_since);
+            let is_confirmed = is_confirmed || (is_confirmed_now && earliest == latest);
+            provenance(
+                if is_only_member { earliest } else { committed_after.min(earliest) },
+                latest,
+                is_confirmed,
+            )
         };
 
         // The lower bound of the first batch holds for the later ones too.
@@ -260,13 +287,13 @@ impl Chunker {
             let is_alike = discriminant(&provenance_of(batch)) == discriminant(&chunk_provenance);
             if batch.first_index() > next
                 || !is_alike
-                || !builder.takes(batch.time)
+                || !builder.takes(batch.time.latest)
                 || builder.len() >= CHUNK_BYTES
             {
                 break;
             }
             let new = batch.entries.iter().filter(|entry| entry.index >= next);
-            new.for_each(|entry| builder.push(batch.time, &redacted(entry)));
+            new.for_each(|entry| builder.push(batch.time.latest, &redacted(entry)));
             revision = Some(batch.revision);
             self.waiting.pop_front();
         }
@@ -281,11 +308,12 @@ impl Chunker {
         times: &EntryTimes,
     ) -> (Builder, Option<i64>) {
         // The entries from the WAL were applied before the first waiting batch.
-        let limit = self.waiting.front().map_or_else(|| shipping.host.wall_clock(), |batch| batch.time);
+        let now = shipping.host.clocks().now();
+        let limit = self.waiting.front().map_or(now.latest, |batch| batch.time.latest);
         let time_of = |entry: &Entry| {
             let earliest = times.earliest(entry.index).unwrap_or(self.unarchived_since);
             let latest = times.latest(entry.index).unwrap_or(limit).min(limit);
-            (latest, provenance(earliest, latest))
+            (latest, provenance(earliest, latest, now.is_confirmed))
         };
 
         let (_, chunk_provenance) = time_of(&entries[0]);

@@ -6,8 +6,8 @@
 //! | Upper | This member had applied the entry at that time |
 //! | Lower | A leader confirmed that this member had every committed entry at that time, and it lacked this one |
 //!
-//! Bounds that are at most [`PRECISION_MS`] apart are archived as one time, and all others as a range. The first entry
-//! after a forward step of the wall clock keeps a lower bound from before the step, because either reading may be wrong.
+//! Bounds that are at most [`PRECISION_MS`] apart are archived as one time, and all others as a range. Both bounds come
+//! from [`Clocks`](crate::Clocks), so they also move apart while the time itself is in doubt.
 //!
 //! While there is a backlog, the samples are also saved to a file, in case the member stops before the object
 //! storage is available again. The file is `backup-times` in the member directory. Each record in it is an index and a
@@ -16,7 +16,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +27,7 @@ use env::Disk;
 use parking_lot::Mutex;
 
 use crate::leader_contact::LeaderContact;
+use crate::status::{Operation, Reporter};
 use crate::tap::Tap;
 use crate::{Host, local_record};
 
@@ -52,10 +52,6 @@ pub struct EntryTimes {
     samples: VecDeque<Sample>,
     /// See [`Host::recovered_index`]. A sample of a lower index would be a false lower bound.
     recovered_index: u64,
-    /// The last reading of the two clocks.
-    last_reading: Option<Reading>,
-    /// The entries of which one was the first after the last forward step of the wall clock.
-    after_clock_step: Option<RangeInclusive<u64>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,29 +63,18 @@ struct Sample {
     next_after: Moment,
 }
 
-/// The last applied entry, and the two clocks just afterwards.
-#[derive(Clone, Copy, Debug)]
-pub struct Reading {
-    pub index: u64,
-    pub monotonic: Duration,
-    pub time: Moment,
-}
-
-impl Reading {
-    pub fn take(index: u64, host: &(dyn Host + 'static)) -> Self {
-        Self { index, monotonic: host.now(), time: host.wall_clock() }
-    }
-
-    fn follows_clock_step(self, previous: Self) -> bool {
-        let elapsed = self.monotonic.saturating_sub(previous.monotonic).as_millis() as u64;
-        self.time.0.saturating_sub(previous.time.0) > elapsed + PRECISION_MS
-    }
+/// Returns whether these bounds are close enough to count as one time.
+pub fn is_precise(earliest: Moment, latest: Moment) -> bool {
+    latest.0.saturating_sub(earliest.0) <= PRECISION_MS
 }
 
 /// Returns how to archive the time of an entry that was committed between these times.
-pub fn provenance(earliest: Moment, latest: Moment) -> Provenance {
-    let is_precise = latest.0.saturating_sub(earliest.0) <= PRECISION_MS;
-    if is_precise { Provenance::Recorded } else { Provenance::Bounded { earliest } }
+pub fn provenance(earliest: Moment, latest: Moment, is_confirmed: bool) -> Provenance {
+    match (is_precise(earliest, latest), is_confirmed) {
+        (true, true) => Provenance::Confirmed,
+        (true, false) => Provenance::Recorded,
+        (false, _) => Provenance::Bounded { earliest },
+    }
 }
 
 /// Takes the samples, and keeps the file up to date.
@@ -103,26 +88,39 @@ pub struct Sampler {
 impl Sampler {
     /// Loads the saved samples and starts a task that adds new ones. The task runs until the runtime shuts down,
     /// regardless of the state of the object storage.
-    pub fn start(backend: Backend, host: Arc<dyn Host>, tap: Tap, member_dir: &Path) -> Arc<Self> {
+    pub fn start(
+        backend: Backend,
+        host: Arc<dyn Host>,
+        tap: Tap,
+        reporter: Reporter,
+        member_dir: &Path,
+    ) -> Arc<Self> {
         let file = File::new(host.disk().clone(), member_dir);
         // Without the saved samples, the bounds are only wider.
         let times = Mutex::new(EntryTimes {
             samples: file.read().unwrap_or_default(),
             recovered_index: host.recovered_index(),
-            ..EntryTimes::default()
         });
         let sampler = Arc::new(Self { times, backend, host, file });
 
-        tokio::spawn(sampler.clone().run(tap));
+        tokio::spawn(sampler.clone().run(tap, reporter));
         sampler
     }
 
-    async fn run(self: Arc<Self>, tap: Tap) {
+    async fn run(self: Arc<Self>, tap: Tap, reporter: Reporter) {
+        let clocks = self.host.clocks();
         let mut contact = LeaderContact::new(self.host.clone());
         loop {
             for _ in 0..SAMPLES_PER_SAVE {
-                let is_current =
-                    provenance(contact.applied_until(), self.host.wall_clock()) == Provenance::Recorded;
+                self.compare_clocks(&reporter);
+                if clocks.had_false_start() {
+                    tap.forget_times();
+                    self.times.lock().samples.clear();
+                    contact = LeaderContact::new(self.host.clone());
+                    clocks.end_false_start();
+                }
+
+                let is_current = is_precise(contact.applied_until(), clocks.now().latest);
                 if !is_current && !self.host.is_only_member() {
                     tap.forget_revision_times();
                 }
@@ -135,6 +133,17 @@ impl Sampler {
         }
     }
 
+    fn compare_clocks(&self, reporter: &Reporter) {
+        self.host.compare_clocks();
+        match self.host.clocks().disagreement() {
+            Some(error) if reporter.error(Operation::Clock).is_none() => {
+                reporter.report_error(Operation::Clock, &error)
+            }
+            Some(_) => {}
+            None => _ = reporter.clear_error(Operation::Clock),
+        }
+    }
+
     /// Saves the times of all entries that are not uploaded.
     pub fn finish(&self) {
         self.sample(Moment::default());
@@ -142,17 +151,18 @@ impl Sampler {
     }
 
     fn sample(&self, confirmed: Moment) {
-        let reading = Reading::take(self.backend.consistent_position().index, &*self.host);
-        self.times.lock().record(reading, confirmed);
+        let index = self.backend.consistent_position().index;
+        let time = self.host.clocks().now().latest;
+        self.times.lock().record(index, time, confirmed);
     }
 
     /// Writes the file if an entry has waited for `backlog_ms`, and deletes it otherwise.
     fn save(&self, backlog_ms: u64) {
         let samples = self.times.lock().samples.clone();
         // The first sample is that of an uploaded entry.
-        let has_backlog = samples
-            .get(1)
-            .is_some_and(|waiting| waiting.applied_by.0.abs_diff(self.host.wall_clock().0) >= backlog_ms);
+        let now = self.host.clocks().now().latest;
+        let has_backlog =
+            samples.get(1).is_some_and(|waiting| waiting.applied_by.0.abs_diff(now.0) >= backlog_ms);
 
         // Errors are ignored. Without the file, the bounds are only wider after a restart.
         let _ = if has_backlog { self.file.write(&samples) } else { self.file.remove() };
@@ -160,21 +170,15 @@ impl Sampler {
 }
 
 impl EntryTimes {
-    /// Adds a reading. It must include every entry that was committed before `confirmed`, which may be the default time.
-    pub fn record(&mut self, reading: Reading, confirmed: Moment) {
-        let Reading { index, time, .. } = reading;
-        if let Some(previous) = self.last_reading.replace(reading)
-            && reading.follows_clock_step(previous)
-        {
-            self.after_clock_step = Some(previous.index + 1..=index + 1);
-        }
-
+    /// Records that `index` was applied by `time`. It must include every entry that was committed before `confirmed`,
+    /// which may be the default time.
+    pub fn record(&mut self, index: u64, time: Moment, confirmed: Moment) {
         let last = self.samples.back().copied();
         if index < self.recovered_index || last.is_some_and(|last| last.index > index) {
             return;
         }
 
-        let next_after = if confirmed == Moment::default() || self.may_follow_clock_step(index + 1) {
+        let next_after = if confirmed == Moment::default() {
             last.map(|last| last.next_after).unwrap_or_default()
         } else {
             confirmed
@@ -187,11 +191,6 @@ impl EntryTimes {
         if self.samples.len() > MAX_SAMPLES {
             self.samples = self.samples.iter().copied().step_by(2).collect();
         }
-    }
-
-    /// Returns whether the entry may be the first after the last forward step of the wall clock.
-    pub fn may_follow_clock_step(&self, index: u64) -> bool {
-        self.after_clock_step.as_ref().is_some_and(|entries| entries.contains(&index))
     }
 
     /// Returns a time after which the entry was committed, if the samples show one.
@@ -264,8 +263,7 @@ mod tests {
     /// Records readings of steady clocks. Each is an index, a time, and the time that a leader has confirmed.
     fn record(times: &mut EntryTimes, readings: &[(u64, u64, u64)]) {
         for &(index, time, confirmed) in readings {
-            let reading = Reading { index, monotonic: Duration::from_millis(time), time: Moment(time) };
-            times.record(reading, Moment(confirmed));
+            times.record(index, Moment(time), Moment(confirmed));
         }
     }
 
@@ -298,22 +296,11 @@ mod tests {
             record(&mut times, readings);
             record(&mut times, &[(20, 16_250, 16_000), (21, 16_500, 16_250)]);
 
-            let archived = |index| provenance(times.earliest(index).unwrap(), times.latest(index).unwrap());
+            let archived =
+                |index| provenance(times.earliest(index).unwrap(), times.latest(index).unwrap(), false);
             assert_eq!(archived(20), Provenance::Bounded { earliest: Moment(900) }, "{case}");
             assert_eq!(archived(21), Provenance::Recorded, "{case}");
         }
-    }
-
-    #[test]
-    fn the_first_entry_after_a_clock_step_keeps_its_earlier_lower_bound() {
-        let mut times = EntryTimes::default();
-        record(&mut times, &[(10, 1000, 1000)]);
-        for (index, millis) in [(10, 1250), (10, 1500), (11, 1750), (12, 2000)] {
-            let time = Moment(600_000 + millis);
-            times.record(Reading { index, monotonic: Duration::from_millis(millis), time }, time);
-        }
-
-        assert_eq!([11, 12].map(|index| bounds(&times, index)), [[1000, 601_750], [601_750, 602_000]]);
     }
 
     #[test]
@@ -334,7 +321,7 @@ mod tests {
         file.write(&before.samples).unwrap();
 
         let samples = file.read().unwrap();
-        let mut times = EntryTimes { samples, recovered_index: (1 << 40) + 7, ..EntryTimes::default() };
+        let mut times = EntryTimes { samples, recovered_index: (1 << 40) + 7 };
         record(&mut times, &[((1 << 40) + 6, 1_797_751_599_900, 1_797_751_599_900)]);
         record(&mut times, &[((1 << 40) + 9, 1_797_751_600_000, 0)]);
         assert_eq!(bounds(&times, 11), [1, 1_797_751_503_123]);

@@ -10,15 +10,12 @@ use backup::age::{AgeError, Sealer};
 use backup::full::Packed;
 use backup::layout::{FullName, Name};
 use backup::store::StoreError;
-use env::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 
-use crate::Options;
 use crate::baseline::Baseline;
 use crate::destination::{Destination, DestinationError};
-use crate::panics;
-use crate::tap::wall_clock;
+use crate::{Clocks, Options, panics};
 
 /// The number of bytes passed to the upload at a time.
 const PIECE_BYTES: usize = 1 << 20;
@@ -67,9 +64,9 @@ pub struct DbSnapshot {
 
 impl DbSnapshot {
     /// Takes a snapshot of the current database.
-    pub fn take(backend: &Backend, clock: &dyn Clock) -> Result<Self, backend::Error> {
+    pub fn take(backend: &Backend, clocks: &Clocks) -> Result<Self, backend::Error> {
         // Taking a snapshot commits the backend's open batch, so a panic here must abort the member.
-        Ok(Self { snapshot: panics::critical(|| backend.snapshot())?, time: wall_clock(clock) })
+        Ok(Self { snapshot: panics::critical(|| backend.snapshot())?, time: clocks.now().latest })
     }
 }
 
@@ -78,7 +75,7 @@ impl DbSnapshot {
 pub struct FullUploader {
     pub options: Options,
     pub backend: Backend,
-    pub clock: Arc<dyn Clock>,
+    pub clocks: Arc<Clocks>,
     pub destination: Destination,
     pub baseline: Arc<Baseline>,
     /// Set when uploads must be aborted. Each upload holds a receiver until it has ended.
@@ -92,13 +89,13 @@ impl FullUploader {
         snapshot: Option<DbSnapshot>,
         timeline: u64,
     ) -> Result<FullName, FullBackupError> {
-        let Self { options, backend, clock, destination, baseline, closing } = self;
+        let Self { options, backend, clocks, destination, baseline, closing } = self;
         let mut closing = closing.subscribe();
         step(&mut closing, destination.check_expected(&options.store)).await?;
 
         let DbSnapshot { snapshot, time } = match snapshot {
             Some(snapshot) => snapshot,
-            None => tokio::task::spawn_blocking(move || DbSnapshot::take(&backend, &*clock)).await??,
+            None => tokio::task::spawn_blocking(move || DbSnapshot::take(&backend, &clocks)).await??,
         };
         let encrypted = !options.recipients.is_empty();
         let index = snapshot.position().index;

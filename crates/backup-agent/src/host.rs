@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use backup::Moment;
 use backup::chunk::Rules;
+use backup::store::ClockReading;
 use env::{Clock, Disk};
 use telemetry::metrics::Families;
 use tokio::sync::oneshot;
 use types::{ClusterId, MemberId};
 
-use crate::tap::wall_clock;
+use crate::Clocks;
 
 /// The running member, as the agent sees it. The apply thread never calls these methods.
 pub trait Host: Send + Sync {
@@ -20,6 +21,12 @@ pub trait Host: Send + Sync {
 
     /// Returns the member's monotonic clock and wall clock.
     fn clock(&self) -> &Arc<dyn Clock>;
+
+    /// Returns the one instance that tells the time for the archive.
+    fn clocks(&self) -> &Arc<Clocks>;
+
+    /// Returns the name of each peer whose clock has been read, and the last reading.
+    fn peer_clocks(&self) -> Vec<(String, ClockReading)>;
 
     /// Returns the member's metrics.
     fn metrics(&self) -> &Families;
@@ -61,9 +68,14 @@ impl dyn Host {
         self.members().len() == 1
     }
 
-    /// Reads the wall clock.
+    /// Reads this member's own wall clock, for schedules. Times in the archive come from [`Host::clocks`].
     pub(crate) fn wall_clock(&self) -> Moment {
-        wall_clock(&**self.clock())
+        Moment(u64::try_from(self.clock().unix().as_millis()).unwrap_or_default())
+    }
+
+    /// Compares this member's clock with the last readings of the other clocks.
+    pub(crate) fn compare_clocks(&self) {
+        self.clocks().update(self.peer_clocks());
     }
 }
 
@@ -95,6 +107,7 @@ pub(crate) mod tests {
     pub struct IsolatedHost {
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
+        clocks: Arc<Clocks>,
         metrics: Families,
     }
 
@@ -104,7 +117,8 @@ pub(crate) mod tests {
         }
 
         pub fn on_disk(disk: SimDisk, clock: Arc<dyn Clock>) -> Self {
-            Self { disk: Arc::new(disk), clock, metrics: Families::default() }
+            let clocks = Arc::new(Clocks::new(clock.clone()));
+            Self { disk: Arc::new(disk), clock, clocks, metrics: Families::default() }
         }
     }
 
@@ -115,6 +129,14 @@ pub(crate) mod tests {
 
         fn clock(&self) -> &Arc<dyn Clock> {
             &self.clock
+        }
+
+        fn clocks(&self) -> &Arc<Clocks> {
+            &self.clocks
+        }
+
+        fn peer_clocks(&self) -> Vec<(String, ClockReading)> {
+            Vec::new()
         }
 
         fn metrics(&self) -> &Families {

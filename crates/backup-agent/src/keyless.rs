@@ -25,7 +25,7 @@ struct Span {
 ///
 /// The bounds come from object names and chunk headers, which are not encrypted and state the revision after each
 /// upload. `sampled` is the revision that this member had applied at `time`. It is used only if it lies within the
-/// bounds, because this member may have lagged behind the cluster.
+/// bounds, because this member may have lagged behind the cluster. Both bounds are 0 if the times are out of order.
 pub async fn revisions_at(
     store: &Store,
     plan: &Plan,
@@ -47,6 +47,11 @@ pub async fn revisions_at(
                 });
             }
         }
+    }
+
+    // Only a replay can tell which of two times is wrong.
+    if !spans.is_sorted_by_key(|span| span.last) {
+        return Ok((0, 0));
     }
 
     let (earliest, latest) = bounds(plan.full.name.revision, &spans, time);

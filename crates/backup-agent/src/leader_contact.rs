@@ -35,7 +35,7 @@ pub struct LeaderContact {
     confirmed_until: Moment,
 }
 
-/// An instant on both the monotonic clock and the wall clock.
+/// An instant on the monotonic clock, and the lower bound of its time.
 #[derive(Clone, Copy, Default)]
 struct Timestamp {
     at: Duration,
@@ -58,7 +58,7 @@ impl LeaderContact {
     /// Collects the pending response if it has arrived, and sends the next request when it is due.
     pub fn poll(&mut self) {
         self.confirmed_until = self.known.time;
-        let now = Timestamp { at: self.host.now(), time: self.host.wall_clock() };
+        let now = Timestamp { at: self.host.now(), time: self.host.clocks().now().earliest };
         if self.host.reads_locally() {
             self.pending = None;
             self.known = now;

@@ -32,6 +32,7 @@ mod agent;
 mod baseline;
 mod chunker;
 mod clock_check;
+mod clocks;
 mod completeness;
 mod destination;
 mod entry_times;
@@ -43,6 +44,7 @@ mod leader_contact;
 mod local_record;
 mod maintenance;
 mod memory_guard;
+mod overdue;
 pub mod panics;
 mod rate;
 mod renewals;
@@ -65,6 +67,7 @@ use backup::store::{OpenError, Store, check_url};
 use backup::{Schedule, ScheduleError};
 
 pub use agent::{Agent, RunningAgent};
+pub use clocks::Clocks;
 pub use host::{Host, MemberSetup};
 pub use tap::Tap;
 

@@ -7,6 +7,8 @@ use backup::PlanError;
 use backup::chunk::ChunkError;
 use backup::keys::KeyMismatch;
 use backup::layout::{FullName, MarkName, Name};
+use backup::observer::UNVERIFIED;
+use backup::proof::Unproven;
 use backup::records::RecordError;
 use backup::restore::RestoreError;
 use backup::store::StoreError;
@@ -63,15 +65,14 @@ pub enum RequestError {
     MarkTimeout { url: String, object: Name },
 
     // The archive cannot supply the requested point.
-    #[error("the archive does not yet have all changes up to the requested time")]
+    #[error("the archive does not yet have all changes up to the requested point")]
     NotArchivedYet,
     #[error(
         "the archive is too large for a member to find that point; use etcdutl backup restore, or etcdctl backup undo --archive"
     )]
     ArchiveTooLarge,
-    /// See [`backup::restore::Replayed::require_exact`].
-    #[error("{0}")]
-    Inexact(String),
+    #[error(transparent)]
+    Unproven(#[from] Box<Unproven>),
     #[error(transparent)]
     Plan(#[from] PlanError),
     #[error(transparent)]
@@ -84,6 +85,8 @@ pub enum RequestError {
     Damaged { object: String, reason: String },
     #[error("log entries after revision {0} are missing")]
     EntriesMissing(i64),
+    #[error("{UNVERIFIED}. Run etcdctl backup now")]
+    Unverified,
     #[error("{0} differs from the result of replaying the archived log")]
     Differs(FullName),
 

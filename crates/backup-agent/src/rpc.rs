@@ -189,13 +189,14 @@ impl ArchiveHandler {
         name: MarkName,
     ) -> Result<BackupMarkResponse, RequestError> {
         let (position, revision) = self.wait_between_entries().await?;
-        let mark = Mark { line: timeline, index: position.index, revision, time: self.host.wall_clock() };
+        let time = self.host.clocks().now().earliest;
+        let mark = Mark { line: timeline, index: position.index, revision, time };
 
         let store = &self.full_uploader.options.store;
         let object = Name::Mark(name.clone());
         let create = async {
             self.full_uploader.destination.check_expected(store).await?;
-            Ok::<_, RequestError>(store.create(&object, records::write(&mark)).await?)
+            Ok::<_, RequestError>(store.create(&object, records::write_mark(&name, mark)).await?)
         };
         let Ok(created) = tokio::time::timeout(MARK_TIMEOUT, create).await else {
             return Err(RequestError::MarkTimeout { url: store.url().to_owned(), object: object.clone() });

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use backend::Backend;
 use backup::layout::{MarkName, Name};
-use backup::records::{self, Mark};
+use backup::proof::{Cause, Evidence, prove};
+use backup::records::Mark;
 use backup::restore::{Event, Restored, restore_observed};
 use backup::store::Store;
 use backup::timeline::{ChoiceError, Timelines};
@@ -148,14 +149,20 @@ impl ScratchRestore {
             }
             Reply::Objects => Handle::current().block_on(async {
                 let (target, timeline) = self.target(timeline, request).await?;
-                let (_, plan) = self.plan(target, timeline).await?;
+                let (catalog, plan) = self.plan(target, timeline).await?;
+                // The client gets only the plan's objects, so its replay cannot see the times of later ones.
+                if let Err(unproven) = prove(&plan, Evidence::listed(&catalog))
+                    && unproven.cause == Cause::UnorderedTimes
+                {
+                    return Err(unproven.into());
+                }
                 keyless::send_objects(&self.store, &plan, pages).await
             }),
         }
     }
 
-    /// Returns lower and upper bounds for the revision at the requested point. Returns `(0, 0)` if the point is not on
-    /// `timeline`, because revisions of different timelines cannot be compared.
+    /// Returns lower and upper bounds for the revision at the requested point. Returns `(0, 0)` if only a replay can find
+    /// the point, or if it is not on `timeline`, because revisions of different timelines cannot be compared.
     async fn revisions(
         &self,
         timeline: u64,
@@ -171,8 +178,10 @@ impl ScratchRestore {
         }
 
         let time = Moment(request.time);
-        let (_, plan) = self.plan(Target::Time(time), timeline).await?;
-        if plan.line != timeline {
+        let (catalog, plan) = self.plan(Target::Time(time), timeline).await?;
+        let needs_replay = prove(&plan, Evidence::listed(&catalog))
+            .is_err_and(|unproven| unproven.cause == Cause::UnorderedTimes);
+        if plan.line != timeline || needs_replay {
             return Ok((0, 0));
         }
         keyless::revisions_at(&self.store, &plan, time, tap.revision_at(time)).await
@@ -196,7 +205,8 @@ impl ScratchRestore {
 
     async fn mark(&self, name: &str) -> Result<Mark, RequestError> {
         let name = MarkName::new(name).ok_or_else(|| RequestError::NoMark(name.to_owned()))?;
-        Ok(records::read(&self.store.get(&Name::Mark(name)).await?)?)
+        let found = self.store.find_mark(&name).await?;
+        Ok(found.ok_or_else(|| RequestError::NoMark(name.to_string()))??)
     }
 
     /// Sends the requested keys as they were at the requested point, one page at a time. Stops early if the client
@@ -232,9 +242,11 @@ impl ScratchRestore {
         let (mut catalog, plan) = self.plan(target, timeline).await?;
         let mut guard = MemoryGuard::new(&*self.host).replaying(&plan);
         let replayed =
-            restore_observed(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut guard).await?;
+            restore_observed(&self.store, &mut catalog, plan.clone(), self.disk.clone(), file, &mut guard)
+                .await?;
 
-        replayed.require_exact(target, false).map_err(RequestError::Inexact)?;
+        // `plan` has judged the listing, together with what only this member knows.
+        prove(&plan, Evidence { catalog: None, replayed: Some(&replayed) })?;
         Ok(replayed.restored)
     }
 
@@ -252,11 +264,22 @@ impl ScratchRestore {
                 Ok(plan) if !catalog.lists_logs_after(&plan.full.name) => {
                     return Err(RequestError::ArchiveTooLarge);
                 }
-                // An earlier timeline gets no more entries, so there is nothing to wait for.
-                Ok(plan) if plan.line != timeline => return Ok((catalog, plan)),
-                Ok(plan) if self.has_all_applied(&plan, target, &contact) => return Ok((catalog, plan)),
-                Ok(plan) if plan.is_complete(&self.store, &catalog).await? => return Ok((catalog, plan)),
-                Ok(_) => RequestError::NotArchivedYet,
+                Ok(plan) if plan.line == timeline && self.has_all_applied(&plan, target, &contact) => {
+                    return Ok((catalog, plan));
+                }
+                Ok(plan) if plan.line == timeline && self.may_lack_revision(&catalog, &plan) => {
+                    RequestError::NotArchivedYet
+                }
+                Ok(plan) => match prove(&plan, Evidence::listed(&catalog)) {
+                    Ok(_) => return Ok((catalog, plan)),
+                    Err(unproven) => match unproven.cause {
+                        Cause::UnorderedTimes => return Ok((catalog, plan)),
+                        // The cluster was not running between the end of an earlier timeline and the start of the next.
+                        Cause::EndsBeforeTime { .. } if plan.line != timeline => return Ok((catalog, plan)),
+                        Cause::EndsBeforeTime { .. } => RequestError::NotArchivedYet,
+                        _ => return Err(unproven.into()),
+                    },
+                },
                 Err(error @ RequestError::Plan(PlanError::TooNew { .. })) => error,
                 Err(error) => return Err(error),
             };
@@ -286,9 +309,17 @@ impl ScratchRestore {
     /// Returns whether the plan has every entry that this member has applied, and those include all up to a target time.
     /// That saves a wait in an idle cluster, whose shipper confirms only every 30 seconds that the archive is complete.
     fn has_all_applied(&self, plan: &Plan, target: Target, contact: &LeaderContact) -> bool {
-        let reached = plan.logs.last().map_or(plan.full.name.index, |log| log.name.last);
         matches!(target, Target::Time(time) if time < contact.confirmed_until())
-            && reached >= self.backend.consistent_position().index
+            && plan.end().index >= self.backend.consistent_position().index
+    }
+
+    /// Returns whether the plan ends with the newest upload, whose revision is unknown, and later entries are on their way.
+    fn may_lack_revision(&self, catalog: &Catalog, plan: &Plan) -> bool {
+        let end = plan.end();
+        matches!(plan.target, Target::Revision(_))
+            && end.revision.is_none()
+            && catalog.logs(plan.line).iter().all(|log| log.name.last <= end.index)
+            && end.index < self.backend.consistent_position().index
     }
 
     /// Restores the newest part of a timeline and compares the result with the newest full backup. Returns the first
@@ -323,6 +354,9 @@ impl ScratchRestore {
         let last = results.last().ok_or(RequestError::NoFullBackup)?;
         if last.to.is_short {
             return Err(RequestError::EntriesMissing(last.to.revision));
+        }
+        if results.iter().any(|result| result.is_unverified) {
+            return Err(RequestError::Unverified);
         }
         match results.iter().find_map(|result| result.different.first()) {
             Some(full) => Err(RequestError::Differs(*full)),

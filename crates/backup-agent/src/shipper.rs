@@ -47,6 +47,7 @@ use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
 use crate::leader_contact::LeaderContact;
 use crate::local_record::UnreadableRecord;
+use crate::overdue::Overdue;
 use crate::renewals::Renewals;
 use crate::scratch_restore::ScratchRestore;
 use crate::status::{Operation, Reporter};
@@ -61,6 +62,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// a bucket, the delay doubles with each failure, because each attempt costs list requests.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(20);
+/// How long a starting member waits for the first reading of a peer's clock. It is longer than the interval of probes.
+const PEER_CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long reading or renewing the claim may take.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 /// If the archive is in a bucket, the claim's renewal interval is this multiple of `--backup-interval`.
@@ -152,6 +156,7 @@ struct ClaimState {
     manifest: Manifest,
     /// The time of the newest log object.
     last_log: Moment,
+    overdue: Overdue,
 }
 
 /// Whether a poll of the claim first checks that the URL still leads to the archive.
@@ -258,6 +263,7 @@ impl Shipping {
             self.pause(POLL_INTERVAL).await;
         }
 
+        self.check_clock().await?;
         let attached = self.attach(contact).await?;
         self.reporter.clear_error(Operation::Keys);
         let manifest = self.register().await?;
@@ -285,10 +291,33 @@ impl Shipping {
             contact: LeaderContact::new(self.host.clone()),
             manifest,
             last_log: Moment::default(),
+            overdue: Overdue::default(),
         };
         tokio::select! {
             done = self.claim_and_ship(state, times, contact) => done,
             never = acceptance::watch(&store, timeline, is_unaccepted, &reporter) => match never {},
+        }
+    }
+
+    /// Waits until another clock has been compared with this member's, if there is one. Nothing may be dated before.
+    async fn check_clock(&mut self) -> Result<(), StoreError> {
+        let clocks = self.host.clocks().clone();
+        self.reporter.start_step("comparing this member's clock with another");
+        if clocks.is_unchecked() && !self.options.is_directory() {
+            // Any response shows the storage's clock.
+            self.options.store.find_object(&Name::Manifest).await?;
+        }
+
+        let deadline = self.host.now() + PEER_CLOCK_TIMEOUT;
+        loop {
+            self.host.compare_clocks();
+            let awaits_peer = clocks.is_unchecked() && self.host.members().len() > 1;
+            if !clocks.had_false_start()
+                && (!awaits_peer || self.is_stopping() || self.host.now() >= deadline)
+            {
+                return Ok(());
+            }
+            tokio::time::sleep(CLOCK_POLL_INTERVAL).await;
         }
     }
 

@@ -48,12 +48,14 @@ pub enum Operation {
     Settings,
     /// This member's encryption keys do not fit the archive.
     Keys,
+    /// No other clock agrees with this member's.
+    Clock,
     /// The errors that the uploading member reports, as shown on the other members.
     Remote,
 }
 
 impl Operation {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Progress,
         Self::Log,
         Self::Lag,
@@ -64,6 +66,7 @@ impl Operation {
         Self::Verify,
         Self::Settings,
         Self::Keys,
+        Self::Clock,
         Self::Remote,
     ];
     /// The operations that only the uploading member (the shipper) performs.
@@ -111,6 +114,11 @@ impl Operation {
                 "keys",
                 "this member uploads no backups because of its encryption keys; it keeps serving",
                 "this member's encryption keys fit the backup archive",
+            ),
+            Self::Clock => (
+                "clock",
+                "the backup cannot confirm this member's clock",
+                "the backup trusts this member's clock again",
             ),
             Self::Remote => (
                 "remote",
@@ -185,7 +193,7 @@ impl Reporter {
     /// record in the archive, where the other members read it.
     pub fn report(&self) -> Report {
         let BackupStatusResponse { last_full, window_start, .. } = self.state.lock().status;
-        let errors = [Operation::Log]
+        let errors = [Operation::Log, Operation::Clock]
             .iter()
             .chain(&Operation::OF_SHIPPER)
             .filter_map(|operation| self.error(*operation))

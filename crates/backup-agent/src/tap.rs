@@ -10,14 +10,15 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use backup::Moment;
-use env::Clock;
 use mvcc::Store;
 use parking_lot::Mutex;
 use types::{Entry, LogPosition};
 
+use crate::clocks::Dated;
+use crate::entry_times::is_precise;
 use crate::full_backup::DbSnapshot;
 use crate::revision_times::RevisionTimes;
-use crate::{Host, panics};
+use crate::{Clocks, Host, panics};
 
 /// The approximate memory that an entry needs in addition to its data, in bytes.
 const ENTRY_BYTES: usize = 96;
@@ -29,8 +30,8 @@ pub struct Batch {
     pub entries: Vec<Entry>,
     /// The store's revision after the last entry.
     pub revision: i64,
-    /// The wall-clock time at which the entries were applied.
-    pub time: Moment,
+    /// When the entries were applied.
+    pub time: Dated,
 }
 
 impl Batch {
@@ -57,7 +58,7 @@ struct Shared {
     last_replayed_index: u64,
     max_bytes: usize,
     store: Arc<Store>,
-    clock: Arc<dyn Clock>,
+    clocks: Arc<Clocks>,
     /// A snapshot of the database, taken at startup or, on a new member, after the first applied batch. It is kept for
     /// use as the archive's first full backup, so that every change since the snapshot can be restored.
     initial_snapshot: Mutex<Option<DbSnapshot>>,
@@ -77,21 +78,21 @@ impl Tap {
     /// Creates a tap that holds at most `max_bytes`. It buffers no entries until `open` is called.
     pub(crate) fn new(
         store: Arc<Store>,
-        clock: Arc<dyn Clock>,
+        clocks: Arc<Clocks>,
         max_bytes: usize,
         recovered_index: u64,
     ) -> Self {
         let applied = store.backend().consistent_position().index;
         let is_new = applied == 0;
         // If this fails, the first full backup takes a snapshot of its own, and reports the error.
-        let initial_snapshot = if is_new { None } else { DbSnapshot::take(store.backend(), &*clock).ok() };
+        let initial_snapshot = if is_new { None } else { DbSnapshot::take(store.backend(), &clocks).ok() };
 
         let shared = Shared {
             is_open: AtomicBool::new(false),
             last_replayed_index: applied.max(recovered_index),
             max_bytes,
             store,
-            clock,
+            clocks,
             initial_snapshot: Mutex::new(initial_snapshot),
             is_new: AtomicBool::new(is_new),
             waiting: Mutex::default(),
@@ -114,9 +115,14 @@ impl Tap {
         self.take_snapshot_of_new_member();
 
         let Some(entries) = self.just_applied(entries) else { return };
-        let time = wall_clock(&*self.shared.clock);
+        let time = self.shared.clocks.now();
         let revision = self.shared.store.current_revision();
-        self.shared.revision_times.lock().record(time, revision);
+        if is_precise(time.earliest, time.latest) {
+            self.shared.revision_times.lock().record(time.latest, revision);
+        } else {
+            self.forget_revision_times();
+        }
+
         if self.shared.is_open.load(Relaxed) {
             self.push(Batch { entries: entries.to_vec(), revision, time });
         }
@@ -127,7 +133,7 @@ impl Tap {
         if self.shared.is_new.load(Relaxed) {
             self.shared.is_new.store(false, Relaxed);
             *self.shared.initial_snapshot.lock() =
-                DbSnapshot::take(self.shared.store.backend(), &*self.shared.clock).ok();
+                DbSnapshot::take(self.shared.store.backend(), &self.shared.clocks).ok();
         }
     }
 
@@ -194,6 +200,22 @@ impl Tap {
         *self.shared.revision_times.lock() = RevisionTimes::default();
     }
 
+    /// Discards all times that were recorded so far. The shipper then reads the buffered entries from the WAL.
+    pub(crate) fn forget_times(&self) {
+        drop(self.take());
+        self.forget_revision_times();
+
+        let now = self.shared.clocks.now().latest;
+        if let Some(initial) = &mut *self.shared.initial_snapshot.lock() {
+            initial.time = now;
+        }
+    }
+
+    /// Returns the store's current revision.
+    pub(crate) fn revision(&self) -> i64 {
+        self.shared.store.current_revision()
+    }
+
     /// Returns the size of the buffered entries in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.shared.waiting.lock().bytes
@@ -218,9 +240,4 @@ impl Tap {
 
 fn size(batch: &Batch) -> usize {
     batch.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum()
-}
-
-/// Reads the wall clock, in the representation that archives use.
-pub fn wall_clock(clock: &dyn Clock) -> Moment {
-    Moment(u64::try_from(clock.unix().as_millis()).unwrap_or_default())
 }

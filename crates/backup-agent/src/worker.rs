@@ -40,6 +40,13 @@ enum CannotOpen {
     Settings(#[from] SettingsError),
     #[error(transparent)]
     Destination(#[from] DestinationError),
+    #[error(
+        "this member was restored with --inspect, so it writes to no archive. Start it without --backup-url, and without \
+         ETCD_BACKUP_URL in its environment"
+    )]
+    Inspection,
+    #[error("cannot tell whether this member was restored with --inspect: {}", types::os_reason(.0))]
+    Disk(#[from] std::io::Error),
     #[error("--backup-url: {0}")]
     Panic(#[from] tokio::task::JoinError),
 }
@@ -72,8 +79,12 @@ impl Worker {
 
         let baseline =
             Baseline::at_start(host.disk().clone(), &setup.member_dir, setup.store.backend().clone());
-        let tap =
-            Tap::new(setup.store.clone(), host.clock().clone(), settings.spool_bytes, host.recovered_index());
+        let tap = Tap::new(
+            setup.store.clone(),
+            host.clocks().clone(),
+            settings.spool_bytes,
+            host.recovered_index(),
+        );
         tap.open();
 
         Self {
@@ -96,6 +107,7 @@ impl Worker {
             self.setup.store.backend().clone(),
             self.host.clone(),
             self.tap.clone(),
+            self.reporter.clone(),
             &self.setup.member_dir,
         );
 
@@ -123,6 +135,8 @@ impl Worker {
         let destination =
             Destination::new(self.host.disk().clone(), &self.setup.member_dir, &self.settings.url);
         let Some(store) = self.open(&destination).await else { return };
+        self.host.clocks().watch(&store);
+
         let handler = self.handler.clone();
         let shipping = self.into_shipping(store, destination, closing);
         handler.get_or_init(|| Arc::new(ArchiveHandler::new(&shipping)));
@@ -142,7 +156,7 @@ impl Worker {
         let full_uploader = FullUploader {
             options: options.clone(),
             backend: backend.clone(),
-            clock: host.clock().clone(),
+            clocks: host.clocks().clone(),
             destination: destination.clone(),
             baseline: self.baseline,
             closing,
@@ -195,6 +209,9 @@ impl Worker {
     }
 
     async fn try_open(&self, destination: &Destination) -> Result<Store, CannotOpen> {
+        if self.host.disk().exists(&self.setup.member_dir.join(backup::records::INSPECTION_FILE))? {
+            return Err(CannotOpen::Inspection);
+        }
         if let Some(refusal) = &self.settings.refusal {
             return Err(CannotOpen::Refused(refusal.clone()));
         }

@@ -30,7 +30,7 @@ use crate::records::{self, Cause, Line, LineRecord, Manifest, Origin, Parent, Re
 use crate::store::{Created, Store, StoreError};
 use crate::survey::Limits;
 use crate::timeline::{self, Timelines};
-use crate::{Catalog, Moment, claim};
+use crate::{Catalog, Moment, Target, claim};
 
 /// The identity of the attaching member.
 #[derive(Clone, Debug)]
@@ -196,7 +196,7 @@ pub async fn attach_with(
                     let cluster = if situation.has_attached { own.cluster } else { manifest.cluster };
                     let line =
                         Line { cluster, parent: None, created: manifest.created, nonce: String::new() };
-                    LineRecord { line, cause: Cause::Unknown }
+                    LineRecord::new(line, Cause::Unknown)
                 }
             };
             lines.insert(line, record);
@@ -211,13 +211,24 @@ pub async fn attach_with(
         };
         let line = Line { cluster: own.cluster, parent, created: own.now, nonce: format!("{:x}", random()) };
         let next = attempt.newest() + 1;
-        if store.create(&Name::Line(next), records::write(&LineRecord { line, cause })).await?
-            == Created::Ours
-        {
+        let older_ends = ends_of_timelines(store, &attempt.catalog).await?;
+        let record = LineRecord { line, cause, number: Some(next), older_ends };
+        if store.create(&Name::Line(next), records::write(&record)).await? == Created::Ours {
             return Ok(attempt.at_start(next));
         }
         // Another member of this cluster created the timeline first, so read the archive again.
     }
+}
+
+/// Returns the last index of each timeline whose end is in the recent part of the archive.
+async fn ends_of_timelines(store: &Store, outline: &Catalog) -> Result<BTreeMap<u64, u64>, StoreError> {
+    if outline.all_fulls().is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    let catalog = store.survey_for(Target::Newest, None).await?;
+    let lines = catalog.restorable_lines().filter(|line| catalog.lists_end_of(*line));
+    Ok(lines.map(|line| (line, catalog.last_uploaded(line))).collect())
 }
 
 /// The state of the archive as read for one attempt to attach.

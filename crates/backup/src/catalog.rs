@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use crate::Moment;
 use crate::focus::Scope;
 use crate::layout::{FullName, LogName, MarkName, Name};
+use crate::records::{Mark, Renewal};
 
 /// A stored object and its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +59,14 @@ pub struct Catalog {
     pub shippers: Vec<(u64, u64)>,
     /// The timeline and the epoch of every upload claim record.
     pub(crate) epochs: Vec<(u64, u64)>,
+    /// The newest claim record of each timeline, or `None` if it is listed but cannot be read. A survey reads them
+    /// before it lists the log objects, so that every upload that they announce is already stored.
+    pub(crate) claims: BTreeMap<u64, Option<Renewal>>,
+    pub(crate) last_written_mark: Option<MarkName>,
+    /// The record of that mark, after [`Store::read_further_signs`](crate::store::Store::read_newest_mark).
+    pub(crate) newest_mark: Option<Mark>,
+    /// Whether the caller has waited for further uploads in vain. A [proof](crate::proof) then tolerates the usual loss.
+    pub has_stopped_growing: bool,
     /// Whether the archive has a manifest.
     pub has_manifest: bool,
     /// The paths of foreign objects, which are not part of the archive's layout.
@@ -161,6 +170,53 @@ impl Catalog {
     pub fn highest_revision(&self) -> i64 {
         let fulls = self.fulls.iter().map(|full| full.name.revision);
         fulls.chain(self.logs.iter().filter_map(|log| log.name.revision)).max().unwrap_or_default()
+    }
+
+    /// Returns the highest index of any object of a timeline.
+    pub(crate) fn last_entry(&self, line: u64) -> u64 {
+        let fulls = self.fulls(line).iter().map(|full| full.name.index);
+        fulls.chain(self.logs(line).iter().map(|log| log.name.last)).max().unwrap_or_default()
+    }
+
+    /// Returns the highest index of a timeline that an object or the claim record states.
+    pub(crate) fn last_uploaded(&self, line: u64) -> u64 {
+        self.last_entry(line).max(self.claim(line).map_or(0, |record| record.shipper.shipped))
+    }
+
+    /// Replaces the claim record of a timeline by what its uploader knows: it has uploaded the entries up to `index`.
+    pub fn expect_uploaded(&mut self, line: u64, index: u64) {
+        let mut record = Renewal::default();
+        record.shipper.shipped = index;
+        record.shipper.until = self.claim(line).map(Renewal::last_log).unwrap_or_default();
+        self.claims.insert(line, Some(record));
+    }
+
+    /// Returns the claim record of a timeline, if it has been read.
+    pub(crate) fn claim(&self, line: u64) -> Option<&Renewal> {
+        self.claims.get(&line)?.as_ref()
+    }
+
+    /// Returns the time before which every committed entry of a timeline was uploaded, according to its claim record.
+    pub fn complete_until(&self, line: u64) -> Option<Moment> {
+        self.claim(line).map(|record| record.shipper.until)
+    }
+
+    /// Returns a time until which the cluster is known to have committed no entry after `index`.
+    pub(crate) fn quiet_until(&self, line: u64, index: u64) -> Option<Moment> {
+        let uploader = self.claim(line).map(|record| &record.shipper);
+        let claimed = uploader.filter(|uploader| uploader.shipped <= index).map(|uploader| uploader.until);
+
+        // A later full backup of the same entry shows it too, unless its member was cut off from the cluster.
+        let is_in_contact = uploader.is_none_or(|uploader| uploader.hears);
+        let fulls = self.fulls(line).iter().filter(|full| is_in_contact && full.name.index == index);
+        fulls.map(|full| full.name.time).chain(claimed).max()
+    }
+
+    /// Returns the timeline of the object that ends at `point`.
+    pub fn line_of(&self, point: &Point) -> Option<u64> {
+        let fulls = self.fulls.iter().map(|full| (full.name.line, full.name.point()));
+        let mut ends = fulls.chain(self.logs.iter().map(|log| (log.name.line, log.name.point())));
+        ends.find(|(_, end)| (end.index, end.time) == (point.index, point.time)).map(|(line, _)| line)
     }
 
     /// Returns the timelines that have a full backup, oldest first.

@@ -22,7 +22,8 @@
 //!             length of the body        u64
 //!             sha256 of the body        32 bytes
 //!             provenance (optional)     u8 u64; 1: the times are upper bounds, and the number is the lower bound;
-//!                                       2: imported; 3: imported and not verified. 2 and 3 have format number 3
+//!                                       2: imported; 3: imported and not verified. 2 and 3 have format number 3;
+//!                                       4: a second clock confirms the times
 //!             checksum of the header    u32, crc32c of all preceding bytes
 //! body        records                   kind u8, length u32, content
 //! ```
@@ -83,6 +84,8 @@ pub struct Rules {
 pub enum Provenance {
     /// A member noted the times while it applied the entries, shortly after they were committed.
     Recorded,
+    /// Like [`Recorded`](Self::Recorded), and two independent clocks agreed on the time.
+    Confirmed,
     /// Each entry was committed between `earliest` and its stated time.
     Bounded { earliest: Moment },
     /// The entries are from a copied WAL, and have the time of the import. They are verified if their replay has matched
@@ -94,7 +97,7 @@ impl Provenance {
     /// Returns the earliest time at which an entry with the stated `time` may have been applied.
     pub fn earliest(self, time: Moment) -> Moment {
         match self {
-            Self::Recorded => time,
+            Self::Recorded | Self::Confirmed => time,
             Self::Bounded { earliest } => earliest,
             Self::Imported { .. } => Moment::default(),
         }
@@ -105,6 +108,7 @@ impl Provenance {
             Some(1) => Self::Bounded { earliest: Moment(fields.get_u64()) },
             Some(2) => Self::Imported { is_verified: true },
             Some(3) => Self::Imported { is_verified: false },
+            Some(4) => Self::Confirmed,
             _ => Self::Recorded,
         }
     }
@@ -115,6 +119,7 @@ impl Provenance {
             Self::Bounded { earliest } => (1, earliest.0),
             Self::Imported { is_verified: true } => (2, 0),
             Self::Imported { is_verified: false } => (3, 0),
+            Self::Confirmed => (4, 0),
         };
         out.put_u8(kind);
         out.put_u64(number);
@@ -392,7 +397,7 @@ impl Header {
         let release = self.rules.compat.cluster_version();
         let (format, len) = match self.provenance {
             Provenance::Recorded => (FORMAT, HEADER_LEN),
-            Provenance::Bounded { .. } => (FORMAT, HEADER_LEN + PROVENANCE_LEN),
+            Provenance::Confirmed | Provenance::Bounded { .. } => (FORMAT, HEADER_LEN + PROVENANCE_LEN),
             Provenance::Imported { .. } => (IMPORT_FORMAT, HEADER_LEN + PROVENANCE_LEN),
         };
 

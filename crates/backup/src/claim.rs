@@ -10,7 +10,7 @@
 //!   [gone](Claim::give_up_on) does not wait for the renewal.
 //! - A holder whose credentials cannot overwrite objects renews by taking the next epoch.
 //! - A holder that cannot renew before its record expires stops uploading. If two members upload for a moment, nothing
-//!   is lost, because both have the same entries.
+//!   is lost, because both have the same entries. A restore notices if their [times](crate::times) disagree.
 //! - A holder may reach the object storage while it is partitioned from its cluster. It then renews its record without
 //!   making progress. After 30 seconds of that, a member that [is in contact](Claim::set_in_contact) with the cluster takes
 //!   over. A holder that is in contact but uploads slowly gets ten minutes.
@@ -96,7 +96,7 @@ pub enum Role {
 impl Claim {
     /// Creates the claim state of the member `own` for a timeline whose newest epoch is `epoch`.
     pub fn new(line: u64, epoch: u64, own: Shipper, now: Duration) -> Self {
-        let own = Renewal { shipper: own, ..Renewal::default() };
+        let own = Renewal { shipper: own, line: Some(line), ..Renewal::default() };
         let state = State::watching(None, now);
         Self { line, own, epoch, state, last_poll: None, gone: None, has_update: false, can_overwrite: true }
     }
@@ -134,7 +134,9 @@ impl Claim {
         let is_first = |before: Moment, now: Moment| before == Moment::default() && now > before;
         let before = self.own.report.take().unwrap_or_default();
         self.has_update |= is_first(self.until(), stored.1) || is_first(before.last_log, report.last_log);
-        self.has_update |= Report { last_log: report.last_log, ..before } != report;
+        self.has_update |= before.unarchived.is_some() != report.unarchived.is_some();
+        self.has_update |=
+            Report { last_log: report.last_log, unarchived: report.unarchived, ..before } != report;
         self.own.report = Some(report);
         (self.own.shipper.shipped, self.own.shipper.until) = stored;
     }
@@ -462,25 +464,6 @@ async fn last_log(store: &Store, line: u64, record: &Renewal) -> Result<Option<u
     Ok(store.recent_logs(line, record.last_log()).await?.first().map(|log| log.last))
 }
 
-/// Returns the time up to which a timeline is complete according to its claim record; `None` if there is no readable
-/// record.
-///
-/// # Errors
-/// A request to the object storage failed.
-pub async fn stored_until(store: &Store, catalog: &Catalog, line: u64) -> Result<Option<Moment>, StoreError> {
-    Ok(last_shipper(store, catalog, line).await?.map(|record| record.until))
-}
-
-/// Returns the uploading member's identity and progress from the newest claim record of a timeline. See
-/// [`last_renewal`].
-pub(crate) async fn last_shipper(
-    store: &Store,
-    catalog: &Catalog,
-    line: u64,
-) -> Result<Option<Shipper>, StoreError> {
-    Ok(last_renewal(store, catalog, line).await?.map(|record| record.shipper))
-}
-
 /// Returns the newest claim record of a timeline, or `None` if that record is missing or damaged.
 pub(crate) async fn last_renewal(
     store: &Store,
@@ -713,8 +696,8 @@ mod tests {
             (MemberId(1), vec![(1, 2)])
         );
         let catalog = store.catalog().await.unwrap();
-        assert_eq!(stored_until(&store, &catalog, 1).await.unwrap(), Some(Moment(9)));
-        assert_eq!(stored_until(&store, &catalog, 2).await.unwrap(), None);
+        assert_eq!(last_renewal(&store, &catalog, 1).await.unwrap().unwrap().shipper.until, Moment(9));
+        assert_eq!(last_renewal(&store, &catalog, 2).await.unwrap(), None);
     }
 
     #[tokio::test]

@@ -4,9 +4,8 @@
 //! survey lists only the oldest few thousand. Most archives have fewer, and are listed whole. Otherwise the catalog is
 //! *abridged*: it has all full backups, but the absence of a log object outside the focus means nothing.
 
-use std::collections::BTreeMap;
-
 use crate::layout::{FullName, Name};
+use crate::records::Renewal;
 use crate::store::{Store, StoreError};
 use crate::survey::Limits;
 use crate::{Catalog, Moment, PlanError, Target, claim};
@@ -58,8 +57,6 @@ pub(crate) struct Scope {
     pub is_abridged: bool,
     /// Whether periods were skipped whose objects are needed only if a clock was set back.
     pub has_skipped: bool,
-    /// The time of each timeline's last log object, according to its claim record.
-    pub ends: BTreeMap<u64, Moment>,
 }
 
 impl Catalog {
@@ -82,7 +79,8 @@ impl Catalog {
     /// Returns when a timeline of an abridged catalog ends, if that is known.
     pub(crate) fn unlisted_end(&self, line: u64) -> Option<Moment> {
         let successor = self.all_fulls().iter().find(|full| full.name.line > line).map(|full| full.name.time);
-        self.scope.ends.get(&line).copied().or(successor).filter(|_| self.is_abridged())
+        let claimed = self.claim(line).filter(|record| record.shipper.shipped > 0).map(Renewal::last_log);
+        claimed.or(successor).filter(|_| self.is_abridged())
     }
 
     fn full_after(&self, full: &FullName) -> Option<FullName> {
@@ -199,7 +197,7 @@ mod tests {
             assert!(catalog.lists_logs_after(&plan.full.name));
             assert_eq!(plan, whole.plan(target, None).unwrap());
             assert_eq!(catalog.gaps(1), []);
-            assert_eq!(crate::gap::missing_tail(&store, &catalog, 1).await.unwrap(), None);
+            assert_eq!(catalog.missing_tail(1), None);
 
             let mut without_full = whole.clone();
             without_full.forget(&Name::Full(plan.full.name));

@@ -12,6 +12,7 @@ use env::pacing::Pacer;
 use env::{Disk, File, OpenMode};
 use futures_util::TryStreamExt as _;
 
+use crate::ReplayError;
 use crate::age::Opener;
 use crate::background_writer::BackgroundWriter;
 use crate::catalog::Stored;
@@ -20,8 +21,42 @@ use crate::layout::{FullName, Name};
 use crate::restore::{Damage, Event, RestoreError};
 use crate::store::{Store, StoreError};
 
-/// Downloads and unpacks a full backup to `file`. The inner error means that the backup itself is unusable.
+/// Downloads and unpacks a full backup to `file`. The inner error means that the backup itself is unusable. It is
+/// returned only after a second download, because the first reply may have been at fault.
 pub(crate) async fn download_full(
+    store: &Store,
+    full: &Stored<FullName>,
+    disk: &Arc<dyn Disk>,
+    file: &Path,
+    notify: &mut dyn FnMut(Event<'_>),
+) -> Result<Result<(), Damage>, RestoreError> {
+    let mut attempt = async || match download_once(store, full, &**disk, file, notify).await? {
+        Ok(()) => Ok(compare_with_name(disk, file, &full.name)?),
+        damaged => Ok(damaged),
+    };
+    match attempt().await {
+        Ok(Err(_)) => attempt().await,
+        outcome => outcome,
+    }
+}
+
+/// Checks that the database is the one that its name describes.
+fn compare_with_name(
+    disk: &Arc<dyn Disk>,
+    file: &Path,
+    name: &FullName,
+) -> Result<Result<(), Damage>, ReplayError> {
+    let options = backend::Options { read_only: true, ..backend::Options::default() };
+    let backend = backend::Backend::open(disk.clone(), file, options)?;
+    let (index, revision) = (backend.consistent_position().index, backend.committed_state().revision()?);
+
+    if (index, revision) == (name.index, name.revision) {
+        return Ok(Ok(()));
+    }
+    Ok(Err(Damage::Misplaced(format!("revision {revision} at log entry {index}"))))
+}
+
+async fn download_once(
     store: &Store,
     full: &Stored<FullName>,
     disk: &dyn Disk,

@@ -5,9 +5,9 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::catalog::Point;
-use crate::layout::FullName;
+use crate::records::Renewal;
 use crate::store::{Store, StoreError};
-use crate::{Catalog, Moment, claim};
+use crate::{Catalog, Moment};
 
 const MINUTE: u64 = 60 * 1000;
 /// One hour in milliseconds, which is the shortest possible retention period.
@@ -46,12 +46,12 @@ pub enum Extent {
         /// The end of the last log object.
         last: Point,
     },
-    /// The newest log entries are missing: the upload claim reports more uploaded entries than the archive has.
+    /// The newest log entries are missing. Object names alone cannot show this.
     Tail {
         /// The last point before the gap.
         before: Point,
-        /// The index of the last uploaded entry, according to the upload claim.
-        last_entry: u64,
+        /// What shows that there were later entries.
+        sign: Sign,
     },
     /// The timeline has log objects and no full backup to apply them to.
     NoFullBackup {
@@ -60,7 +60,78 @@ pub enum Extent {
     },
 }
 
+/// What shows that a timeline had entries after its last object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sign {
+    /// The claim record states that the entries up to this index were uploaded.
+    Uploaded { index: u64 },
+    /// The claim record states that uploads failed or were overdue. Older releases do not state the revision.
+    NotUploaded { revision: Option<i64> },
+    /// A mark names a later point. Its entries may still be uploaded.
+    Mark { revision: i64 },
+    /// The claim record exists but cannot be read, so it may state either of the first two.
+    UnreadableClaim,
+}
+
+impl Gap {
+    /// Returns whether a chain that ends with entry `index` has reached this gap.
+    pub(crate) fn starts_by(&self, index: u64) -> bool {
+        match self.extent {
+            Extent::Between { before, .. }
+            | Extent::Unreachable { before, .. }
+            | Extent::Tail { before, .. } => before.index <= index,
+            Extent::NoFullBackup { .. } => true,
+        }
+    }
+}
+
+/// Returns what a claim record says about entries after `last_entry`.
+fn sign_in(record: &Renewal, last_entry: u64) -> Option<Sign> {
+    if record.shipper.shipped > last_entry {
+        return Some(Sign::Uploaded { index: record.shipper.shipped });
+    }
+
+    let report = record.report.as_ref()?;
+    if let Some(unarchived) = report.unarchived {
+        return (unarchived.index > last_entry)
+            .then_some(Sign::NotUploaded { revision: Some(unarchived.revision) });
+    }
+
+    // Releases up to 0.9.0 state it only in the words of an error. A failed upload may have succeeded since.
+    let shows_backlog = |error: &String| {
+        error.starts_with("uploads are more than")
+            || (error.contains("cannot write log/0/") && record.shipper.shipped == last_entry)
+    };
+    report.errors.iter().any(shows_backlog).then_some(Sign::NotUploaded { revision: None })
+}
+
 impl Catalog {
+    /// Returns the gap at the end of a timeline, if the archive holds or knows of changes that cannot be restored.
+    pub fn later_changes(&self, line: u64) -> Option<Gap> {
+        let unreachable =
+            self.gaps(line).pop().filter(|gap| matches!(gap.extent, Extent::Unreachable { .. }));
+        unreachable.or_else(|| self.missing_tail(line))
+    }
+
+    /// Returns a gap if a record shows that the timeline had entries after its last object.
+    pub fn missing_tail(&self, line: u64) -> Option<Gap> {
+        let before = self.runs(line).last().filter(|_| self.lists_end_of(line))?.to;
+        let last_entry = self.last_entry(line);
+
+        let claimed = match self.claims.get(&line) {
+            Some(Some(record)) => sign_in(record, last_entry),
+            Some(None) => Some(Sign::UnreadableClaim),
+            None => None,
+        };
+        let mark = self.newest_mark.filter(|mark| mark.line == line && mark.index > last_entry);
+        let sign = claimed.or(mark.map(|mark| Sign::Mark { revision: mark.revision }))?;
+
+        // Changes that never reached the archive are no fault of it, once the cluster has been restored without them.
+        let has_successor = self.restorable_lines().next_back() > Some(line);
+        let is_expected = has_successor && matches!(sign, Sign::NotUploaded { .. } | Sign::Mark { .. });
+        Some(Gap { line, extent: Extent::Tail { before, sign }, is_expected })
+    }
+
     /// Returns the gaps in a timeline that can be found from object names alone, oldest first.
     pub fn gaps(&self, line: u64) -> Vec<Gap> {
         let logs = self.logs(line);
@@ -116,24 +187,23 @@ impl Catalog {
         lines.into_iter().flat_map(|line| self.gaps(line)).filter(|gap| !gap.is_expected).collect()
     }
 
-    fn last_entry(&self, line: u64) -> u64 {
-        let fulls = self.fulls(line).iter().map(|full| full.name.index);
-        fulls.chain(self.logs(line).iter().map(|log| log.name.last)).max().unwrap_or_default()
-    }
-
-    /// Returns the newest full backup of the newest timeline, if that timeline's log ends before it.
-    fn full_ahead_of_log(&self) -> Option<FullName> {
+    /// Returns the newest timeline, and the index and time of a full backup or mark that is ahead of its log.
+    fn ahead_of_log(&self) -> Option<(u64, u64, Moment)> {
         let line = self.restorable_lines().next_back()?;
         let last_logged = self.logs(line).iter().map(|log| log.name.last).max()?;
-        self.fulls(line).last().map(|full| full.name).filter(|full| full.index > last_logged)
+
+        let full = self.fulls(line).last().map(|full| (full.name.index, full.name.time));
+        let mark = self.newest_mark.filter(|mark| mark.line == line).map(|mark| (mark.index, mark.time));
+        let (index, time) = full.max(mark).filter(|(index, _)| *index > last_logged)?;
+        Some((line, index, time))
     }
 }
 
 /// Lists an archive for a report of its gaps.
 ///
-/// A full backup is often stored before the log entries that precede it, which looks like a gap until they follow. If
-/// the upload claim shows that they still can, this calls `on_wait` and waits for them until that backup is about a
-/// minute old. The claim of a cluster that has crashed therefore delays no later recovery.
+/// A full backup or a mark is often stored before the log entries that precede it, which looks like a gap until they
+/// follow. If the upload claim shows that they still can, this calls `on_wait` and waits for them until that object is
+/// about a minute old. The claim of a cluster that has crashed therefore delays no later recovery.
 ///
 /// # Errors
 /// The archive cannot be read.
@@ -142,16 +212,19 @@ pub async fn survey_after_uploads(
     mut now: Moment,
     on_wait: impl FnOnce(),
 ) -> Result<Catalog, StoreError> {
-    let mut catalog = store.survey().await?;
+    let survey = async || {
+        let mut catalog = store.survey().await?;
+        store.read_further_signs(&mut catalog).await?;
+        Ok(catalog)
+    };
+    let mut catalog = survey().await?;
     let mut on_wait = Some(on_wait);
 
     for pause in UPLOAD_PAUSES {
-        let is_recent = |full: &FullName| now.0.saturating_sub(full.time.0) < MINUTE;
-        let Some(full) = catalog.full_ahead_of_log().filter(is_recent) else { break };
-        let Some(uploader) = claim::last_shipper(store, &catalog, full.line).await? else { break };
-        if uploader.ended || uploader.shipped >= full.index {
-            // No more entries will come, but they may have been uploaded since the listing.
-            return store.survey().await;
+        let Some((line, index, time)) = catalog.ahead_of_log() else { break };
+        let may_upload = |record: &Renewal| !record.shipper.ended && record.shipper.shipped < index;
+        if now.0.saturating_sub(time.0) >= MINUTE || !catalog.claim(line).is_some_and(may_upload) {
+            break;
         }
 
         if let Some(on_wait) = on_wait.take() {
@@ -159,28 +232,9 @@ pub async fn survey_after_uploads(
         }
         tokio::time::sleep(Duration::from_secs(pause)).await;
         now.0 += pause * 1000;
-        catalog = store.survey().await?;
+        catalog = survey().await?;
     }
     Ok(catalog)
-}
-
-/// Returns a gap if the newest log objects of a timeline are missing. Object names alone cannot show this, so the
-/// catalog is compared with the upload claim.
-///
-/// # Errors
-/// The archive cannot be read.
-pub async fn missing_tail(store: &Store, catalog: &Catalog, line: u64) -> Result<Option<Gap>, StoreError> {
-    let recorded = claim::last_shipper(store, catalog, line).await?.map(|record| record.shipped);
-    let Some(last_entry) =
-        recorded.filter(|recorded| *recorded > catalog.last_entry(line) && catalog.lists_end_of(line))
-    else {
-        return Ok(None);
-    };
-    // List the archive again, because the missing objects may have been uploaded after `catalog` was built.
-    let catalog = store.survey_again(catalog).await?;
-    let before =
-        catalog.runs(line).last().map(|run| run.to).filter(|_| last_entry > catalog.last_entry(line));
-    Ok(before.map(|before| Gap { line, extent: Extent::Tail { before, last_entry }, is_expected: false }))
 }
 
 impl fmt::Display for Gap {
@@ -201,11 +255,27 @@ impl fmt::Display for Gap {
                 describe_point(before),
                 before.index + 1
             ),
-            Extent::Tail { before, last_entry } => write!(
-                f,
-                "reached log entry {last_entry}, but the changes after {} are missing: they were deleted or never uploaded",
-                describe_point(before)
-            ),
+            Extent::Tail { before, sign } => {
+                let missing = format!("the changes after {}", describe_point(before));
+                match sign {
+                    Sign::Uploaded { index } => write!(
+                        f,
+                        "reached log entry {index}, but {missing} are missing: they were deleted or never uploaded"
+                    ),
+                    Sign::NotUploaded { revision: Some(revision) } => {
+                        write!(f, "reached revision {revision}, but the cluster failed to upload {missing}")
+                    }
+                    Sign::NotUploaded { revision: None } => {
+                        write!(f, "is incomplete: the cluster failed to upload {missing}")
+                    }
+                    Sign::Mark { revision } => {
+                        write!(f, "has a mark at revision {revision}, but {missing} are missing")
+                    }
+                    Sign::UnreadableClaim => {
+                        write!(f, "may lack {missing}, because the record of its last upload cannot be read")
+                    }
+                }
+            }
             Extent::NoFullBackup { last } => {
                 write!(
                     f,

@@ -6,8 +6,7 @@
 
 use types::ClusterId;
 
-use crate::layout::Name;
-use crate::records::{self, Cause, Line, LineRecord, Parent};
+use crate::records::{Cause, Line, LineRecord, Parent};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, claim};
 
@@ -16,6 +15,7 @@ use crate::{Catalog, claim};
 pub struct Beginning {
     /// The timeline that the restored members upload to.
     pub line: u64,
+    pub cluster: ClusterId,
     /// The point in the archive that the members were restored from.
     pub parent: Parent,
     /// The amount by which the restore raised the revision (`--bump-revision`). `None` if the archive has no object
@@ -24,24 +24,19 @@ pub struct Beginning {
 }
 
 impl Beginning {
-    /// Returns the restore point of `cluster`, which has `members` members, if it is the cluster most recently restored
-    /// from this archive.
+    /// Returns the restore point of the cluster that was most recently restored from this archive, assuming that it has
+    /// `members` members.
     ///
     /// # Errors
     /// A request to the object storage failed.
-    pub async fn find(
-        store: &Store,
-        catalog: &Catalog,
-        cluster: ClusterId,
-        members: u64,
-    ) -> Result<Option<Self>, StoreError> {
+    pub async fn find(store: &Store, catalog: &Catalog, members: u64) -> Result<Option<Self>, StoreError> {
         let Some(line) = catalog.lines.last().copied() else { return Ok(None) };
-        let record = store.get(&Name::Line(line)).await?;
         // A damaged record must not prevent a restore.
-        let Ok(LineRecord { line: record, cause: Cause::Unknown }) = records::read(&record) else {
+        let Some(Ok(LineRecord { line: record, cause: Cause::Unknown, .. })) = store.find_line(line).await?
+        else {
             return Ok(None);
         };
-        let Line { cluster: recorded_cluster, parent: Some(parent), .. } = record else { return Ok(None) };
+        let Line { cluster, parent: Some(parent), .. } = record else { return Ok(None) };
         // Find the revision at which the restored cluster started. A restored Raft log begins with one entry per
         // member, so an object whose last index equals the number of members has that revision in its name. The object
         // may be the first full backup or the first log object, which is uploaded earlier.
@@ -49,8 +44,7 @@ impl Beginning {
         let log = catalog.logs(line).first().filter(|log| log.name.last == members);
         let first = copy.map(|full| full.name.revision).or_else(|| log.and_then(|log| log.name.revision));
         let raised_by = first.map(|revision| revision.abs_diff(parent.revision));
-        let is_known = recorded_cluster == cluster && parent.index > 0;
-        Ok(is_known.then_some(Self { line, parent, raised_by }))
+        Ok((parent.index > 0).then_some(Self { line, cluster, parent, raised_by }))
     }
 
     /// Returns whether a member of the restored cluster is uploading. If none is, finding that out takes a few seconds.
@@ -62,8 +56,8 @@ impl Beginning {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Moment;
-    use crate::layout::FullName;
+    use crate::layout::{FullName, Name};
+    use crate::{Moment, records};
 
     #[tokio::test]
     async fn the_restore_point_of_running_members_is_found() {
@@ -74,17 +68,17 @@ mod tests {
             let record = Line { cluster: ClusterId(7), parent, created: Moment(1), nonce };
             store.put(&Name::Line(line), records::write(&record)).await.unwrap();
         }
-        let find = async |cluster| {
+        let find = async || {
             let catalog = store.catalog().await.unwrap();
-            Beginning::find(&store, &catalog, ClusterId(cluster), 3).await.unwrap()
+            Beginning::find(&store, &catalog, 3).await.unwrap()
         };
-        let expected = Beginning { line: 2, parent, raised_by: None };
-        assert_eq!((find(7).await, find(8).await), (Some(expected), None));
+        let expected = Beginning { line: 2, cluster: ClusterId(7), parent, raised_by: None };
+        assert_eq!(find().await, Some(expected));
         for (index, revision) in [(3, 1_000_009), (20, 1_000_020)] {
             let full = FullName { line: 2, index, revision, time: Moment(index), encrypted: false };
             store.put(&Name::Full(full), "x".into()).await.unwrap();
         }
-        assert_eq!(find(7).await, Some(Beginning { raised_by: Some(1_000_000), ..expected }));
+        assert_eq!(find().await, Some(Beginning { raised_by: Some(1_000_000), ..expected }));
         let catalog = store.catalog().await.unwrap();
         assert!(!expected.is_running(&store, &catalog).await.unwrap(), "no member has uploaded");
     }

@@ -12,8 +12,8 @@
 //! ```
 //! - A name states the revision, index and time at which its object ends. A listing is therefore enough to find a restore
 //!   point, even with the storage provider's own tools.
-//! - Numbers are decimal. Times are UTC with milliseconds, by the clock of the uploading member. `r0` means that the
-//!   revision was not known.
+//! - Numbers are decimal. Times are UTC with milliseconds, and may be only [upper bounds](crate::times). `r0` means
+//!   that the revision was not known.
 //! - `line` is the number of a *timeline*: one history of Raft entries. A restored cluster begins a new timeline.
 //! - Members upload level 0. Each higher level holds merged objects of the lower levels.
 

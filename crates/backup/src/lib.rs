@@ -7,6 +7,7 @@
 //!
 //! - [`layout`] and [`chunk`] define the format. Old archives must stay readable, so both have golden tests.
 //! - [`Catalog`] describes the contents of an archive, and [`Plan`] lists the objects that restore a given point.
+//! - [`proof`] decides whether a restore point is proven, and [`times`] notices the times of a wrong clock.
 //! - [`Replay`] applies entries to a full backup with a member's state machine.
 //! - [`maintenance`] merges and prunes: [`merge`] combines small objects, [`retention`] decides which objects expire,
 //!   and [`members`] combines the retention settings of all members.
@@ -43,6 +44,7 @@ mod moment;
 pub mod observer;
 mod plan;
 mod prefetch;
+pub mod proof;
 pub mod records;
 pub mod redact;
 mod replay;
@@ -54,6 +56,7 @@ pub mod snapshot_file;
 pub mod store;
 pub mod survey;
 pub mod timeline;
+pub mod times;
 pub mod verify;
 
 pub use catalog::Catalog;

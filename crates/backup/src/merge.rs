@@ -249,7 +249,7 @@ impl Store {
 
 /// Returns whether all checksums of a log object are valid, and its chunks hold every entry in the range that its name
 /// states. This needs no decryption key.
-fn is_intact(name: &LogName, object: Bytes) -> bool {
+pub(crate) fn is_intact(name: &LogName, object: Bytes) -> bool {
     let mut reached = name.first - 1;
     for chunk in Chunks::new(object) {
         match chunk {

@@ -1,11 +1,17 @@
 //! Copies an archive incrementally to another location.
+//!
+//! The copy proves the same restore points as its source. So it gets the source's claim records, which show how far each
+//! timeline is complete.
 
 use std::collections::BTreeSet;
 
-use crate::Catalog;
+use bytes::Bytes;
+
 use crate::layout::Name;
-use crate::records::{self, Manifest, Mark};
+use crate::merge::is_intact;
+use crate::records::{self, Manifest, Renewal};
 use crate::store::{Store, StoreError};
+use crate::{Catalog, claim};
 
 /// Why an archive cannot be copied.
 #[derive(Debug, thiserror::Error)]
@@ -18,6 +24,13 @@ pub enum MirrorError {
     Another {
         /// The destination URL.
         url: String,
+    },
+    /// An object stays in the listing, but cannot be read.
+    #[error("{url}: {name} is listed, but does not exist. All other objects were copied")]
+    Missing {
+        /// The source URL.
+        url: String,
+        name: Name,
     },
     /// A cluster was restored from the destination, and has written its own timeline there.
     #[error(
@@ -37,16 +50,37 @@ pub enum MirrorError {
 /// # Errors
 /// A request to the object storage failed, or `to` holds a different or diverged archive.
 pub async fn mirror(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Result<(), MirrorError> {
-    // If an object was merged and deleted meanwhile, list again to find the merged object.
-    while !copy_new(from, to, notify).await? {}
-    Ok(())
+    // If an object was merged and deleted meanwhile, list again to find the merged object. Also list again if the copy
+    // would have a gap, in case the listing was at fault.
+    let mut previous = None;
+    loop {
+        match copy_new(from, to, notify).await? {
+            Pass::Whole => return Ok(()),
+            pass @ Pass::Doubtful if previous.as_ref() == Some(&pass) => return Ok(()),
+            Pass::Lacks(name) if previous == Some(Pass::Lacks(name.clone())) => {
+                return Err(MirrorError::Missing { url: from.url().to_owned(), name });
+            }
+            pass => previous = Some(pass),
+        }
+    }
 }
 
-/// Lists both archives once, and copies the objects that `to` lacks. Returns `false` if a listed object was deleted
-/// before it could be copied.
-async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Result<bool, MirrorError> {
-    let (source, target) = (from.catalog().await?, to.catalog().await?);
-    let manifest = from.get(&Name::Manifest).await?;
+#[derive(PartialEq, Eq)]
+enum Pass {
+    Whole,
+    /// Every listed object was copied, but the listing has a gap or lacks a record.
+    Doubtful,
+    /// This listed object did not exist when its turn came.
+    Lacks(Name),
+}
+
+/// Lists both archives once, and copies the objects that `to` lacks.
+async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Result<Pass, MirrorError> {
+    let mut claimed = from.outline().await?;
+    from.read_claims(&mut claimed).await?;
+    let (mut source, target) = (from.catalog().await?, to.catalog().await?);
+    source.claims = claimed.claims.clone();
+    let manifest = read_record(from, &Name::Manifest).await?;
 
     if target.has_manifest {
         let found = to.get(&Name::Manifest).await?;
@@ -61,39 +95,77 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
         to.put(&Name::Manifest, manifest).await?;
     }
     for line in source.lines.intersection(&target.lines).copied() {
-        if from.get(&Name::Line(line)).await? != to.get(&Name::Line(line)).await? {
+        if read_record(from, &Name::Line(line)).await? != to.get(&Name::Line(line)).await? {
             return Err(MirrorError::GoneOn { url: to.url().to_owned(), line });
         }
     }
     let there: BTreeSet<String> = names(&target).iter().map(Name::to_string).collect();
-    let mut is_whole = true;
+    let mut missing = None;
     for name in names(&source) {
         if there.contains(&name.to_string()) && !is_outdated_mark(from, to, &name).await? {
             continue;
         }
+        if is_ahead_of_log(from, &source, &name).await? {
+            continue;
+        }
         match copy(from, to, &name).await {
-            Err(error) if error.is_missing() => is_whole = false,
+            Err(error) if error.is_missing() => missing = Some(name),
             copied => {
                 copied?;
                 notify(&name);
             }
         }
     }
-    Ok(is_whole)
+
+    if let Some(name) = missing {
+        return Ok(Pass::Lacks(name));
+    }
+    copy_claims(&claimed, to, &target).await?;
+
+    let is_listed = |line| source.lines.contains(&line) && source.later_changes(line).is_none();
+    let is_whole = source.unexpected_gaps().is_empty() && source.restorable_lines().all(is_listed);
+    Ok(if is_whole { Pass::Whole } else { Pass::Doubtful })
+}
+
+/// Returns whether `name` is a mark whose entries are not uploaded yet. In a copy, it would look like a loss.
+async fn is_ahead_of_log(from: &Store, source: &Catalog, name: &Name) -> Result<bool, StoreError> {
+    let Name::Mark(name) = name else { return Ok(false) };
+    Ok(matches!(from.find_mark(name).await?, Some(Ok(mark)) if mark.index > source.last_entry(mark.line)))
+}
+
+/// Writes the source's claim records as released ones, unless a cluster has continued the timeline in the copy.
+async fn copy_claims(source: &Catalog, to: &Store, target: &Catalog) -> Result<(), StoreError> {
+    for (line, epoch) in source.shippers.iter().copied() {
+        let Some(mut record) = source.claim(line).cloned() else { continue };
+        record.shipper.ended = true;
+
+        let progress = |record: &Renewal| (record.shipper.shipped, record.shipper.until);
+        let is_continued = |copied: &Renewal| !copied.shipper.ended || progress(copied) > progress(&record);
+        if claim::last_renewal(to, target, line)
+            .await?
+            .is_some_and(|copied| copied == record || is_continued(&copied))
+        {
+            continue;
+        }
+
+        match to.put(&Name::Shipper { line, epoch }, records::write(&record)).await {
+            // Credentials that cannot overwrite leave the earlier record, which is still true.
+            Err(error) if error.is_refusal() => {}
+            stored => stored?,
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether `name` is a mark that stands for another point in `from` than in `to`. The name of an expired mark
 /// can be reused. A damaged mark in `from` never replaces its copy.
 async fn is_outdated_mark(from: &Store, to: &Store, name: &Name) -> Result<bool, StoreError> {
-    if !matches!(name, Name::Mark(_)) {
-        return Ok(false);
-    }
-    let parse = |bytes: bytes::Bytes| records::read::<Mark>(&bytes).ok();
-    let original = from.find_object(name).await?.and_then(parse);
-    Ok(original.is_some() && original != to.find_object(name).await?.and_then(parse))
+    let Name::Mark(name) = name else { return Ok(false) };
+    let original = from.find_mark(name).await?.and_then(Result::ok);
+    Ok(original.is_some() && original != to.find_mark(name).await?.and_then(Result::ok))
 }
 
-/// Returns the objects to copy, in order. Claim records and member settings are left out.
+/// Returns the objects to copy, in order. Claim records are copied separately, and member settings are left out.
 fn names(catalog: &Catalog) -> Vec<Name> {
     let lines = catalog.lines.iter().copied().map(Name::Line);
     let fulls = catalog.all_fulls().iter().map(|full| Name::Full(full.name));
@@ -105,11 +177,26 @@ fn names(catalog: &Catalog) -> Vec<Name> {
 }
 
 async fn copy(from: &Store, to: &Store, name: &Name) -> Result<(), StoreError> {
-    if !matches!(name, Name::Full(_)) {
-        return to.put(name, from.get(name).await?).await;
+    match name {
+        Name::Full(_) => {
+            let pieces = from.stream(name).await?;
+            to.upload(name.clone()).await?.take(pieces).await.map(drop)
+        }
+        Name::Log(log) => {
+            let content = from.get(name).await?;
+            let content = if is_intact(log, content.clone()) { content } else { from.get(name).await? };
+            to.put(name, content).await
+        }
+        _ => to.put(name, read_record(from, name).await?).await,
     }
-    let pieces = from.stream(name).await?;
-    to.upload(name.clone()).await?.take(pieces).await.map(drop)
+}
+
+/// Reads a record until two replies agree. It has no checksum, and nothing would replace a wrong copy.
+async fn read_record(store: &Store, name: &Name) -> Result<Bytes, StoreError> {
+    match (store.get(name).await, store.get(name).await) {
+        (Ok(first), Ok(second)) if first == second => Ok(first),
+        _ => store.get(name).await,
+    }
 }
 
 #[cfg(test)]
@@ -119,6 +206,7 @@ mod tests {
     use super::*;
     use crate::Moment;
     use crate::layout::{FullName, LogName, MarkName};
+    use crate::records::Mark;
 
     #[tokio::test]
     async fn a_second_copy_follows_the_first() {
@@ -156,6 +244,10 @@ mod tests {
     async fn a_mark_whose_name_was_reused_is_copied_again() {
         let (from, to) = (Store::in_memory(), Store::in_memory());
         from.put(&Name::Manifest, "same".into()).await.unwrap();
+        let full = FullName { line: 1, index: 9, revision: 1, time: Moment(1), encrypted: false };
+        for store in [&from, &to] {
+            store.put(&Name::Full(full), "x".into()).await.unwrap();
+        }
         let name = Name::Mark(MarkName::new("before-upgrade").unwrap());
         let mark = |index| records::write(&Mark { line: 1, index, revision: 1, time: Moment(index) });
 
@@ -166,6 +258,28 @@ mod tests {
             let mut count = 0;
             mirror(&from, &to, &mut |_| count += 1).await.unwrap();
             assert_eq!((count, to.get(&name).await.unwrap()), (copied, expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_copy_knows_what_its_source_lacks_and_nothing_else() {
+        let (from, to) = (Store::in_memory(), Store::in_memory());
+        from.put(&Name::Manifest, "same".into()).await.unwrap();
+        let full = FullName { line: 1, index: 9, revision: 1, time: Moment(1), encrypted: false };
+        from.put(&Name::Full(full), "x".into()).await.unwrap();
+        let name = MarkName::new("just-set").unwrap();
+        let mark = Mark { line: 1, index: 10, revision: 2, time: Moment(2) };
+        from.put(&Name::Mark(name.clone()), records::write_mark(&name, mark)).await.unwrap();
+
+        for (shipped, lacks_changes) in [(9, false), (12, true)] {
+            let record = records::Shipper { shipped, ..Default::default() };
+            from.put(&Name::Shipper { line: 1, epoch: 3 }, records::write(&record)).await.unwrap();
+            mirror(&from, &to, &mut |_| {}).await.unwrap();
+
+            let mut copy = to.survey().await.unwrap();
+            to.read_further_signs(&mut copy).await.unwrap();
+            assert_eq!(copy.later_changes(1).is_some(), lacks_changes);
+            assert!(copy.claim(1).unwrap().shipper.ended);
         }
     }
 

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// Milliseconds since 1970, by the clock of the uploading member. Clocks differ between members and can be set back.
+/// Milliseconds since 1970. The times in an archive can be out of order: see [`times`](crate::times).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 

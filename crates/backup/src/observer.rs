@@ -1,13 +1,14 @@
-//! Lets a caller follow a restore revision by revision, and judge its result.
+//! Lets a caller follow a restore revision by revision. [`prove`](crate::proof::prove) judges its result.
 
 use std::io;
 use std::path::Path;
 
 use mvcc::RevisionEvents;
 
+use crate::Moment;
 use crate::chunk::{Provenance, Timed};
 use crate::restore::{Event, Restored};
-use crate::{Moment, Target};
+use crate::times::UncertainPeriod;
 
 /// Follows a restore. An error ends the restore.
 pub trait Observer {
@@ -54,43 +55,29 @@ pub struct Replayed {
     pub restored: Restored,
     /// Whether [`Event::Unverified`] was reported.
     pub is_unverified: bool,
-    /// Set if the first entry that was left out may have been applied before the target time.
+    /// Whether the replay has seen an entry after its target.
+    pub has_passed_target: bool,
+    /// For a target time: set if the times around it do not show which entries precede it.
     pub uncertain: Option<UncertainPeriod>,
+    /// For a target time: whether a second clock confirms the times around it.
+    pub is_time_confirmed: bool,
     /// The lower bound of [`Restored::time`], if that time is only an upper bound.
     pub earliest_time: Option<Moment>,
-}
-
-/// A period in which the archive has all changes, but not their times.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the times of the changes between {earliest} and {latest} were not recorded, so some changes before the target \
-     time may be missing. To select the state before that period, pass --to-revision={revision}"
-)]
-pub struct UncertainPeriod {
-    pub earliest: Moment,
-    pub latest: Moment,
-    pub revision: i64,
+    /// Whether the last entry was imported, and so has no time.
+    pub is_imported: bool,
 }
 
 impl Replayed {
-    /// Fails unless the database is known to hold the state at `target`. Check this before its keys are written to a cluster.
-    pub fn require_exact(&self, target: Target, allows_unverified: bool) -> Result<(), String> {
-        let Restored { revision, is_short, .. } = self.restored;
-        let is_reached = match target {
-            Target::Revision(wanted) => revision == wanted,
-            _ => !is_short,
-        };
-        if !is_reached {
-            return Err(format!(
-                "log entries in the archive are damaged or missing, so the restore reaches only revision {revision}"
-            ));
+    /// Returns a result without doubts.
+    pub(crate) fn exact(restored: Restored) -> Self {
+        Self {
+            restored,
+            is_unverified: false,
+            has_passed_target: !restored.is_short,
+            uncertain: None,
+            is_time_confirmed: false,
+            earliest_time: None,
+            is_imported: false,
         }
-
-        if self.is_unverified && !allows_unverified {
-            return Err(format!(
-                "{UNVERIFIED}. Choose another point, or accept the risk with --allow-unverified"
-            ));
-        }
-        self.uncertain.map_or(Ok(()), |period| Err(period.to_string()))
     }
 }

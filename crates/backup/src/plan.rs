@@ -2,15 +2,14 @@
 //!
 //! - A *revision* target includes everything committed before the next revision. To undo revision 501, restore 500:
 //!   leases and users that were created between the two are kept.
-//! - A *time* target stops before the first entry that was applied later. If the clock was set back and a time occurs
-//!   twice, the first occurrence is used.
-//! - The newest timeline that reaches back to the target is used. If an older timeline continued after it began, the
-//!   user must choose.
+//! - A *time* target stops before the first entry that was applied later. [`times`](crate::times) handles wrong clocks.
+//! - The newest timeline that reaches back to the target is used. [`timeline`](crate::timeline) checks that choice.
+//!
+//! A plan is no [proof](crate::proof): it ends where the listed objects end.
 
+use crate::Moment;
 use crate::catalog::{Catalog, Point, Stored};
 use crate::layout::{FullName, LogName};
-use crate::store::{Store, StoreError};
-use crate::{Moment, claim};
 
 /// The point to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,47 +106,22 @@ pub enum PlanError {
 }
 
 impl Plan {
-    /// Returns whether the archive is known to contain every write up to the target. This can be false only for a time
-    /// target: if the archive ends before that time, the last writes may not have been uploaded.
-    ///
-    /// # Errors
-    /// A request to the object storage failed.
-    pub async fn is_complete(&self, store: &Store, catalog: &Catalog) -> Result<bool, StoreError> {
-        let Target::Time(wanted) = self.target else { return Ok(true) };
-        let end = self.logs.last().map_or(self.full.name.time, |log| log.name.time);
-        let uploader = claim::last_shipper(store, catalog, self.line).await?;
-
-        // The plan is also complete if a full backup that was taken after the target time ends at the plan's last
-        // entry. That proves that nothing was written in between, unless the member was cut off from its cluster.
-        let last = self.logs.last().map_or(self.full.name.index, |log| log.name.last);
-        let has_later_full =
-            catalog.fulls(self.line).iter().any(|full| full.name.index == last && full.name.time > wanted);
-        let is_confirmed = has_later_full && uploader.as_ref().is_none_or(|record| record.hears);
-        Ok(end > wanted || is_confirmed || uploader.is_some_and(|record| record.until > wanted))
+    /// Returns the end of the last object that the plan reads.
+    pub fn end(&self) -> Point {
+        self.logs.last().map_or(self.full.name.point(), |log| log.name.point())
     }
+}
 
-    /// Checks whether the plan ends before entries that were uploaded and that the target may need. If so, returns the
-    /// last uploaded index according to the claim record. The plan lacks such entries if they were uploaded after the
-    /// archive was listed, failed to upload, or were deleted.
-    ///
-    /// # Errors
-    /// A request to the object storage failed.
-    pub async fn uploaded_beyond(&self, store: &Store, catalog: &Catalog) -> Result<Option<u64>, StoreError> {
-        let (last, time) = match self.logs.last() {
-            Some(log) => (log.name.last, log.name.time),
-            None => (self.full.name.index, self.full.name.time),
-        };
-        let may_lack = match self.target {
-            Target::Newest => true,
-            Target::Time(wanted) => time <= wanted,
-            Target::Revision(_) | Target::Index(_) => false,
-        };
-        let is_last = catalog.logs(self.line).iter().all(|log| log.name.last <= last);
-        if !may_lack || !is_last {
-            return Ok(None);
+impl PlanError {
+    /// Returns the nearest point that can be restored.
+    pub fn nearest(&self) -> Option<&Point> {
+        match self {
+            Self::TooOld { oldest: point, .. }
+            | Self::TooNew { newest: point, .. }
+            | Self::Hole { before: point, .. }
+            | Self::CutOff { before: point, .. } => Some(point),
+            Self::Empty { .. } | Self::Ambiguous { .. } => None,
         }
-        let shipper = claim::last_shipper(store, catalog, self.line).await?;
-        Ok(shipper.map(|record| record.shipped).filter(|stored| *stored > last))
     }
 }
 
@@ -221,27 +195,12 @@ impl Catalog {
         }
         let mut planned = Err(PlanError::Empty { line: None });
         for line in self.restorable_lines().rev() {
-            self.check_older(line)?;
             planned = self.plan_in(target, line);
             if !matches!(planned, Err(PlanError::TooOld { .. })) {
                 break;
             }
         }
         planned
-    }
-
-    /// Fails if an older timeline continued after `newer` began, because the choice is then ambiguous.
-    pub(crate) fn check_older(&self, newer: u64) -> Result<(), PlanError> {
-        let newer_start = self.fulls(newer).iter().map(|full| full.name.time).min().unwrap_or_default();
-        for older in self.restorable_lines().take_while(|line| *line < newer) {
-            let fulls = self.fulls(older).iter().map(|full| full.name.time);
-            let logs = self.logs(older).iter().map(|log| log.name.time);
-            let older_end = fulls.chain(logs).chain(self.unlisted_end(older)).max().unwrap_or_default();
-            if older_end > newer_start {
-                return Err(PlanError::Ambiguous { older, older_end, newer, newer_start });
-            }
-        }
-        Ok(())
     }
 
     fn plan_in(&self, target: Target, line: u64) -> Result<Plan, PlanError> {
@@ -259,8 +218,13 @@ impl Catalog {
             let Some(log) = following.next() else {
                 let (before, missing) = (end, end.index + 1);
                 let has_more = self.logs(line).iter().any(|log| log.name.last > end.index);
+                // If the last name lacks its revision, only the replay can tell whether it reaches the target.
+                let may_reach = matches!(target, Target::Revision(_))
+                    && logs.last().is_some_and(|log: &Stored<LogName>| log.name.revision.is_none());
                 return match fulls.iter().find(|later| later.name.index > end.index) {
-                    _ if target.is_newest_at(end) => Ok(Plan { line, target, full: *full, logs }),
+                    _ if target.is_newest_at(end) || may_reach => {
+                        Ok(Plan { line, target, full: *full, logs })
+                    }
                     Some(later) => Err(PlanError::Hole { target, before, behind: later.name.point() }),
                     None if has_more => Err(PlanError::CutOff { target, before, missing }),
                     None if target.is_beyond(end) => Err(PlanError::TooNew { target, newest: end }),
@@ -293,7 +257,6 @@ mod tests {
     use super::*;
     use crate::catalog::tests::archive;
     use crate::layout::Name;
-    use crate::records::{self, Shipper};
 
     /// Returns the index of the plan's full backup, and the last index of its log objects.
     fn check(catalog: &Catalog, target: Target) -> Result<(u64, u64), PlanError> {
@@ -318,35 +281,6 @@ mod tests {
             error.to_string(),
             "revision 51 is newer than the newest archived state (revision 50 at 1970-01-01T00:00:50Z)"
         );
-    }
-
-    #[tokio::test]
-    async fn a_later_full_backup_confirms_an_idle_time() {
-        let names =
-            ["full/19700101T000010.000Z-r5-i9-l1.db.zst", "full/19700101T000020.000Z-r5-i9-l1.db.zst"];
-        let catalog = Catalog::new(names.map(|name| (name.to_owned(), 1)));
-        for (time, expected) in [(15_000, true), (25_000, false)] {
-            let plan = catalog.plan(Target::Time(Moment(time)), None).unwrap();
-            assert_eq!(plan.is_complete(&Store::in_memory(), &catalog).await.unwrap(), expected);
-        }
-    }
-
-    #[tokio::test]
-    async fn the_full_backup_of_a_member_that_is_cut_off_confirms_nothing() {
-        let names = [
-            "full/19700101T000010.000Z-r5-i9-l1.db.zst",
-            "full/19700101T000020.000Z-r5-i9-l1.db.zst",
-            "shipper/1-1.json",
-        ];
-        let catalog = Catalog::new(names.map(|name| (name.to_owned(), 1)));
-        let plan = catalog.plan(Target::Time(Moment(15_000)), None).unwrap();
-
-        for hears in [true, false] {
-            let store = Store::in_memory();
-            let record = Shipper { shipped: 9, until: Moment(11_000), hears, ..Shipper::default() };
-            store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&record)).await.unwrap();
-            assert_eq!(plan.is_complete(&store, &catalog).await.unwrap(), hears);
-        }
     }
 
     #[test]
@@ -377,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_time_means_its_first_occurrence() {
+    fn a_plan_for_a_repeated_time_starts_before_its_first_occurrence() {
         let named = |fulls: &[(u64, u64)], logs: &[(u64, u64, u64)]| {
             let fulls = fulls.iter().map(|(index, second)| {
                 let (revision, time) = (*index as i64, Moment(second * 1000));
@@ -413,14 +347,6 @@ mod tests {
         assert_eq!((line(Target::Revision(35)), line(Target::Revision(20))), (Ok(2), Ok(1)));
         assert_eq!((line(Target::Time(Moment(80_000))), line(Target::Time(Moment(100_000)))), (Ok(1), Ok(2)));
         assert_eq!(restored.plan(Target::Revision(35), Some(1)).map(|plan| plan.line), Ok(1));
-        let parallel = catalog(&[full(1, 5, 5), log(1, 40, 110), full(2, 30, 100)]);
-        let error = parallel.plan(Target::Newest, None).unwrap_err();
-        assert!(matches!(error, PlanError::Ambiguous { older: 1, newer: 2, .. }), "{error}");
-        // A timeline that began after the overlap is unambiguous.
-        let later = catalog(&[full(1, 5, 5), log(1, 40, 110), full(2, 30, 100), full(3, 40, 200)]);
-        assert_eq!(later.plan(Target::Newest, None).map(|plan| plan.line), Ok(3));
-        let error = later.plan(Target::Revision(35), None).unwrap_err();
-        assert!(matches!(error, PlanError::Ambiguous { older: 1, newer: 2, .. }), "{error}");
         assert_eq!(Catalog::default().plan(Target::Newest, None), Err(PlanError::Empty { line: None }));
     }
 }

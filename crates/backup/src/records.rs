@@ -2,13 +2,15 @@
 //!
 //! Each record states its format version. Readers ignore unknown fields.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{ClusterId, MemberId};
 
 use crate::keys::Keys;
-use crate::layout::Name;
+use crate::layout::{MarkName, Name};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, FORMAT, IMPORT_FORMAT, Moment};
 
@@ -46,6 +48,18 @@ pub(crate) struct LineRecord {
     pub line: Line,
     #[serde(default, skip_serializing_if = "Cause::is_unknown")]
     pub cause: Cause,
+    /// The number of this timeline, so that another timeline's record cannot pass for it. Older releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number: Option<u64>,
+    /// The last index of each older timeline when this one began. Older releases omit it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub older_ends: BTreeMap<u64, u64>,
+}
+
+impl LineRecord {
+    pub fn new(line: Line, cause: Cause) -> Self {
+        Self { line, cause, number: None, older_ends: BTreeMap::new() }
+    }
 }
 
 /// Why a timeline began.
@@ -97,6 +111,15 @@ pub struct Mark {
     pub time: Moment,
 }
 
+/// The complete content of `marks/<name>.json`.
+#[derive(Serialize, Deserialize)]
+struct MarkRecord {
+    #[serde(flatten)]
+    mark: Mark,
+    /// Keeps another mark's record from passing for this one. Older releases omit it.
+    name: Option<String>,
+}
+
 /// The claim record of the uploading member: `shipper/<line>-<epoch>.json`.
 #[derive(Default, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shipper {
@@ -136,6 +159,27 @@ pub struct Report {
     pub encrypted: bool,
     /// The member's current backup errors.
     pub errors: Vec<String>,
+    /// Set while uploads fail or are overdue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unarchived: Option<Unarchived>,
+    /// The last times that the only clock of the timeline's uploader was set back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clock_steps: Vec<ClockStep>,
+}
+
+/// The entries up to `index` were applied before a clock that had been set back showed `time`. If they have later times,
+/// that clock may have been ahead until then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockStep {
+    pub index: u64,
+    pub time: Moment,
+}
+
+/// A state that the cluster has reached, and that the archive should have by now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Unarchived {
+    pub index: u64,
+    pub revision: i64,
 }
 
 /// The complete content of a claim record, `shipper/<line>-<epoch>.json`. Older versions write and read only the fields
@@ -144,6 +188,9 @@ pub struct Report {
 pub(crate) struct Renewal {
     #[serde(flatten)]
     pub shipper: Shipper,
+    /// The timeline, so that another timeline's record cannot pass for this one. Older releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub line: Option<u64>,
     /// When the record was written, by the clock of its member.
     #[serde(default)]
     pub renewed: Moment,
@@ -173,6 +220,10 @@ pub struct Origin {
     #[serde(flatten)]
     pub parent: Parent,
 }
+
+/// The name of an empty file in the member directory of a copy that was restored with `--inspect`. Such a member writes
+/// to no archive.
+pub const INSPECTION_FILE: &str = "inspection-copy";
 
 /// The name of the file that holds the [`Origin`]. It is in the member directory, next to `snap` and `wal`.
 pub const ORIGIN_FILE: &str = "backup.json";
@@ -206,6 +257,8 @@ pub enum RecordError {
     /// The record is not valid JSON of the expected shape.
     #[error("the record is damaged: {0}")]
     Malformed(#[from] serde_json::Error),
+    #[error("the record is damaged: it belongs to {0}")]
+    Misplaced(String),
 }
 
 #[derive(Serialize)]
@@ -238,6 +291,74 @@ pub async fn is_imported(store: &Store, catalog: &Catalog) -> Result<bool, Store
 
     let manifest = store.find_object(&Name::Manifest).await?.unwrap_or_default();
     Ok(matches!(serde_json::from_slice(&manifest), Ok(Format { format: IMPORT_FORMAT })))
+}
+
+/// Serializes a mark.
+pub fn write_mark(name: &MarkName, mark: Mark) -> Bytes {
+    write(&MarkRecord { mark, name: Some(name.to_string()) })
+}
+
+/// A record that has been found. The error means that it is damaged.
+pub type Found<T> = Result<T, RecordError>;
+
+impl Store {
+    /// Reads a record, or returns `None` if it does not exist. A damaged record is read twice, in case the first reply
+    /// was at fault.
+    pub async fn find_record<T: DeserializeOwned>(
+        &self,
+        name: &Name,
+    ) -> Result<Option<Found<T>>, StoreError> {
+        self.find_parsed(name, read).await
+    }
+
+    /// Like [`find_record`](Self::find_record), for a mark.
+    pub async fn find_mark(&self, name: &MarkName) -> Result<Option<Found<Mark>>, StoreError> {
+        let parse = |bytes: &[u8]| match read(bytes)? {
+            MarkRecord { name: Some(other), .. } if other != name.as_str() => {
+                Err(RecordError::Misplaced(format!("the mark {other:?}")))
+            }
+            MarkRecord { mark, .. } => Ok(mark),
+        };
+        self.find_parsed(&Name::Mark(name.clone()), parse).await
+    }
+
+    /// Like [`find_record`](Self::find_record), for a timeline.
+    pub(crate) async fn find_line(&self, line: u64) -> Result<Option<Found<LineRecord>>, StoreError> {
+        let parse = |bytes: &[u8]| match read(bytes)? {
+            LineRecord { number: Some(other), .. } if other != line => {
+                Err(RecordError::Misplaced(format!("timeline {other}")))
+            }
+            record => Ok(record),
+        };
+        self.find_parsed(&Name::Line(line), parse).await
+    }
+
+    /// Like [`find_record`](Self::find_record), for a claim.
+    pub(crate) async fn find_claim(
+        &self,
+        line: u64,
+        epoch: u64,
+    ) -> Result<Option<Found<Renewal>>, StoreError> {
+        let parse = |bytes: &[u8]| match read(bytes)? {
+            Renewal { line: Some(other), .. } if other != line => {
+                Err(RecordError::Misplaced(format!("timeline {other}")))
+            }
+            record => Ok(record),
+        };
+        self.find_parsed(&Name::Shipper { line, epoch }, parse).await
+    }
+
+    async fn find_parsed<T>(
+        &self,
+        name: &Name,
+        parse: impl Fn(&[u8]) -> Found<T>,
+    ) -> Result<Option<Found<T>>, StoreError> {
+        let Some(bytes) = self.find_object(name).await? else { return Ok(None) };
+        if let Ok(record) = parse(&bytes) {
+            return Ok(Some(Ok(record)));
+        }
+        Ok(self.find_object(name).await?.map(|bytes| parse(&bytes)))
+    }
 }
 
 fn write_as<T: Serialize>(format: u16, record: &T) -> Bytes {
@@ -305,6 +426,7 @@ mod tests {
             Some(Report { last_full: Moment(4), errors: vec!["full".to_owned()], ..Report::default() });
         let new = Renewal {
             shipper: shipper.clone(),
+            line: Some(1),
             renewed: Moment(6),
             interval_ms: 30_000,
             report,
@@ -364,9 +486,12 @@ mod tests {
             window_start: Moment(2000),
             encrypted: true,
             errors: vec!["no space".to_owned()],
+            unarchived: None,
+            clock_steps: Vec::new(),
         };
         let record = Renewal {
             shipper,
+            line: None,
             renewed: Moment(6000),
             interval_ms: 30_000,
             report: Some(report),
@@ -382,6 +507,32 @@ mod tests {
         assert_eq!(read::<Renewal>(fixture.as_bytes()).unwrap(), record);
     }
 
+    #[tokio::test]
+    async fn the_evidence_for_a_proof_matches_its_fixtures() {
+        let fixture = include_str!("../tests/golden/records-format-2/shipper-behind.json");
+        let record: Renewal = read(fixture.as_bytes()).unwrap();
+        assert_eq!(write(&record), fixture);
+        assert_eq!(record.report.unwrap().unarchived, Some(Unarchived { index: 60, revision: 54 }));
+
+        let store = Store::in_memory();
+        let fixture = include_str!("../tests/golden/records-format-2/line-with-ends.json");
+        for line in [2, 3] {
+            store.put(&Name::Line(line), fixture.into()).await.unwrap();
+        }
+        let record = store.find_line(3).await.unwrap().unwrap().unwrap();
+        assert_eq!((write(&record), record.older_ends), (fixture.into(), BTreeMap::from([(1, 70), (2, 9)])));
+        assert!(store.find_line(2).await.unwrap().unwrap().is_err());
+
+        let fixture = include_str!("../tests/golden/records-format-2/mark-with-name.json");
+        let [name, other] = ["before", "after"].map(|name| MarkName::new(name).unwrap());
+        for name in [&name, &other] {
+            store.put(&Name::Mark(name.clone()), fixture.into()).await.unwrap();
+        }
+        let mark = store.find_mark(&name).await.unwrap().unwrap().unwrap();
+        assert_eq!((write_mark(&name, mark), mark.revision), (fixture.into(), 5));
+        assert!(store.find_mark(&other).await.unwrap().unwrap().is_err());
+    }
+
     #[test]
     fn the_cause_of_a_timeline_matches_its_fixture() {
         let fixture = include_str!("../tests/golden/records-format-2/line.json");
@@ -389,12 +540,11 @@ mod tests {
         for (text, cause) in
             [("returned", Cause::Returned), ("diverged", Cause::Diverged), ("unverified", Cause::Unverified)]
         {
-            let (text, record) =
-                (fixture.replace("returned", text), LineRecord { line: line.clone(), cause });
+            let (text, record) = (fixture.replace("returned", text), LineRecord::new(line.clone(), cause));
             assert_eq!(write(&record), text);
             assert_eq!(read::<LineRecord>(text.as_bytes()).unwrap(), record);
         }
-        let unknown = LineRecord { line: line.clone(), cause: Cause::Unknown };
+        let unknown = LineRecord::new(line.clone(), Cause::Unknown);
         assert_eq!(write(&unknown), write(&line));
         assert_eq!(read::<LineRecord>(&write(&line)).unwrap(), unknown);
         assert_eq!(read::<LineRecord>(fixture.replace("returned", "later").as_bytes()).unwrap(), unknown);

@@ -1,6 +1,7 @@
 //! Restores the database of a chosen point from an archive.
 //!
-//! A damaged object is skipped if the archive has the same data elsewhere: in an older full backup, or in the parts of
+//! An object that is missing, damaged, or not what its name says is read a second time, because the reply may have been
+//! at fault. A damaged object is skipped if the archive has the same data elsewhere: in an older full backup, or in the parts of
 //! a merged object that are not yet deleted. Otherwise the restore stops at the last intact point, and reports that.
 //!
 //! A full backup that the given private keys do not open is skipped too, but only if the archive has all of its data
@@ -16,14 +17,16 @@ use std::sync::Arc;
 use env::Disk;
 
 use crate::age::{AgeError, Identity};
+use crate::catalog::Point;
 use crate::chunk::{ChunkError, Provenance};
 use crate::full::UnpackError;
 use crate::full_download::download_full;
 use crate::layout::{FullName, LogName, Name};
-use crate::observer::{Observer, OnEvent, Replayed, UncertainPeriod};
+use crate::observer::{Observer, OnEvent, Replayed};
 use crate::prefetch::{Content, Prefetcher};
 use crate::revision_check::{Mismatch, RevisionCheck};
 use crate::store::{Store, StoreError};
+use crate::times::TimeSearch;
 use crate::{Catalog, Moment, Plan, PlanError, Progress, Replay, ReplayError, Target};
 
 /// A progress notification from a restore.
@@ -71,6 +74,12 @@ pub struct Restored {
     pub is_short: bool,
 }
 
+impl Restored {
+    pub fn point(&self) -> Point {
+        Point { index: self.index, revision: Some(self.revision), time: self.time }
+    }
+}
+
 /// Why an object is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
@@ -92,6 +101,9 @@ pub enum Damage {
         /// The index of the last entry that was found.
         found: u64,
     },
+    /// The object is intact, but is another one than its name says.
+    #[error("the object does not match its name: it holds {0}")]
+    Misplaced(String),
 }
 
 impl Damage {
@@ -135,6 +147,8 @@ pub enum RestoreError {
         object: Name,
         /// Why the object cannot be read.
         damage: Box<Damage>,
+        /// The revision that can be restored without the object, if it is known.
+        reached: Option<i64>,
     },
     /// The database cannot be written.
     #[error("cannot write {path}: {}", types::os_reason(source))]
@@ -177,7 +191,7 @@ pub async fn restore_observed(
     let mut locked = Vec::new();
     loop {
         let downloaded =
-            download_full(store, &plan.full, &*disk, file, &mut |event| observer.notify(event)).await?;
+            download_full(store, &plan.full, &disk, file, &mut |event| observer.notify(event)).await?;
         let Err(damage) = downloaded else { break };
 
         let name = Name::Full(plan.full.name);
@@ -233,7 +247,7 @@ pub async fn restore_observed(
 /// Returns the error for the first of these full backups. There must be at least one.
 fn locked_error(mut locked: Vec<(FullName, Damage)>) -> RestoreError {
     let (full, damage) = locked.swap_remove(0);
-    RestoreError::Locked { object: Name::Full(full), damage: Box::new(damage) }
+    RestoreError::Locked { object: Name::Full(full), damage: Box::new(damage), reached: None }
 }
 
 fn has_root_user(disk: Arc<dyn Disk>, file: &Path) -> Result<bool, ReplayError> {
@@ -253,15 +267,14 @@ pub(crate) async fn replay_logs(
 ) -> Result<(Replayed, Option<Mismatch>), RestoreError> {
     let FullName { line, index, revision, time, .. } = plan.full.name;
     let restored = Restored { line, index, revision, time, is_short: false };
-    let (target, identities) = (plan.target, store.identities());
     let mut work = LogReplay {
         disk,
         file,
-        target,
-        identities,
+        target: plan.target,
+        identities: store.identities(),
         replay: None,
-        uncertain: None,
-        earliest_time: None,
+        times: TimeSearch::new(catalog, plan),
+        provenance: Provenance::Recorded,
         restored,
         revisions: RevisionCheck::new(revision),
     };
@@ -271,13 +284,14 @@ pub(crate) async fn replay_logs(
     // other than the newest, expect only the end of the plan. Retention keeps the last log object of such a timeline
     // but may delete the objects before it, and that gap is not damage.
     let is_newest = catalog.restorable_lines().next_back() == Some(line);
-    let end = match target {
+    let end = match plan.target {
         Target::Index(_) => planned,
         _ if !is_newest => planned,
         _ => catalog.logs(line).iter().map(|log| log.name.last).fold(planned, u64::max),
     };
     let (mut progress, mut unusable) = (Progress::More, Vec::new());
     let mut upcoming = VecDeque::new();
+    let mut read_again = None;
     let is_reached = |index: u64| matches!(plan.target, Target::Index(wanted) if index >= wanted);
     while progress == Progress::More && !is_reached(work.restored.index) {
         if upcoming.is_empty() {
@@ -308,11 +322,21 @@ pub(crate) async fn replay_logs(
                 observer.notify(Event::Applied { bytes: log.bytes });
                 progress = made;
             }
+            Err(_) if read_again.replace(log.name) != Some(log.name) => upcoming.push_front(log),
+            Err(damage) if damage.needs_key_or_upgrade() => {
+                // The entries that follow the target revision are optional, and those of this object may be all.
+                if plan.target == Target::Revision(work.restored.revision) {
+                    break;
+                }
+                let reached = Some(work.restored.revision);
+                return Err(RestoreError::Locked {
+                    object: Name::Log(log.name),
+                    damage: Box::new(damage),
+                    reached,
+                });
+            }
             Err(damage) => {
                 let name = Name::Log(log.name);
-                if damage.needs_key_or_upgrade() {
-                    return Err(RestoreError::Locked { object: name, damage: Box::new(damage) });
-                }
                 observer.notify(Event::Damaged { object: &name, error: &damage });
                 unusable.push(name);
                 // The damaged object was merged from smaller objects, which may still exist. The usual listing
@@ -334,10 +358,16 @@ pub(crate) async fn replay_logs(
     work.replay.map_or(Ok(()), Replay::finish)?;
 
     let replayed = Replayed {
-        restored: work.restored,
         is_unverified: unverified.is_some(),
-        uncertain: work.uncertain,
-        earliest_time: work.earliest_time,
+        has_passed_target: progress == Progress::Reached,
+        uncertain: work.times.as_ref().and_then(TimeSearch::uncertain),
+        is_time_confirmed: work.times.is_some_and(|times| times.is_confirmed),
+        earliest_time: match work.provenance {
+            Provenance::Bounded { earliest } => Some(earliest),
+            Provenance::Recorded | Provenance::Confirmed | Provenance::Imported { .. } => None,
+        },
+        is_imported: matches!(work.provenance, Provenance::Imported { .. }),
+        ..Replayed::exact(work.restored)
     };
     Ok((replayed, work.revisions.mismatch))
 }
@@ -349,8 +379,10 @@ struct LogReplay<'a> {
     target: Target,
     identities: &'a [Identity],
     replay: Option<Replay>,
-    uncertain: Option<UncertainPeriod>,
-    earliest_time: Option<Moment>,
+    /// Set if the target is a time.
+    times: Option<TimeSearch>,
+    /// The provenance of the last applied entry.
+    provenance: Provenance,
     restored: Restored,
     revisions: RevisionCheck,
 }
@@ -364,6 +396,21 @@ impl LogReplay<'_> {
         name: LogName,
         observer: &mut dyn Observer,
     ) -> Result<Result<Progress, Damage>, RestoreError> {
+        let headers = || object.iter().flatten().map(|chunk| &chunk.header);
+        if let Some(other) =
+            headers().find(|header| header.line != name.line || header.last.index > name.last)
+        {
+            return Ok(Err(Damage::Misplaced(format!(
+                "entry {} of timeline {}",
+                other.last.index, other.line
+            ))));
+        }
+        if let Some(times) = &mut self.times {
+            times.read(headers());
+            headers()
+                .for_each(|header| times.check_applied(header, self.restored.index, self.restored.revision));
+        }
+
         let mut damage = None;
         for chunk in object {
             let chunk = match chunk {
@@ -379,10 +426,14 @@ impl LogReplay<'_> {
                     continue;
                 }
             };
-            let (header, entries) = match chunk.entries(self.identities) {
+            let (header, mut entries) = match chunk.entries(self.identities) {
                 Ok(entries) => (chunk.header, entries),
                 Err(damage) => return Ok(Err(damage.into())),
             };
+            if let Some(bound) = self.times.as_ref().and_then(|times| times.narrower_bound(&header)) {
+                entries.iter_mut().for_each(|timed| timed.time = timed.time.min(bound));
+            }
+
             let replay = match &mut self.replay {
                 Some(replay) => replay,
                 None => {
@@ -394,6 +445,7 @@ impl LogReplay<'_> {
                 let (index, wanted, found) = (position.index, position.term, before.term);
                 return Ok(Err(ReplayError::OtherHistory { index, wanted, found }.into()));
             }
+            let revision_before = self.restored.revision;
             let applied = replay.apply_observed(header.rules, header.provenance, &entries, observer);
             (self.restored.index, self.restored.revision) = (replay.position().index, replay.revision());
 
@@ -401,21 +453,16 @@ impl LogReplay<'_> {
             if let Some(newest) = entries.iter().rfind(|timed| timed.entry.index <= self.restored.index)
                 && !matches!(self.target, Target::Time(wanted) if newest.time > wanted)
             {
-                self.restored.time = newest.time;
-                self.earliest_time = match header.provenance {
-                    Provenance::Bounded { earliest } => Some(earliest),
-                    Provenance::Recorded | Provenance::Imported { .. } => None,
-                };
+                (self.restored.time, self.provenance) = (newest.time, header.provenance);
+                if let Some(times) = &mut self.times {
+                    times.include(&header, newest.time, revision_before);
+                }
             }
 
-            if let (Target::Time(wanted), Ok(Progress::Reached)) = (self.target, &applied) {
-                let latest = header.last_time;
-                let earliest = header.provenance.earliest(latest);
-                self.uncertain = (earliest < wanted).then_some(UncertainPeriod {
-                    earliest,
-                    latest,
-                    revision: self.restored.revision,
-                });
+            if let (Some(times), Ok(Progress::Reached)) = (&mut self.times, &applied)
+                && let Some(next) = entries.iter().find(|timed| timed.entry.index > self.restored.index)
+            {
+                times.stop(&header, next.time, self.restored.revision);
             }
             if let (Some(recorded), Some(replayed)) = (header.revision, replay.revision_after_batch()) {
                 self.revisions.compare(name, header.last.index, recorded, replayed);

@@ -1,7 +1,7 @@
 //! Compares a replay with the revisions that the live member recorded in the chunk headers. They differ if the member's
 //! database was changed outside the Raft log, and no full backup holds that change.
 //!
-//! A result that can be neither confirmed nor refuted is reported as not verified, but is no failure, because a
+//! A result that can be neither confirmed nor refuted is reported as not verified. It may well be right, because a
 //! client that forgot its credentials leaves the same trace.
 
 use std::path::Path;
@@ -22,7 +22,7 @@ pub struct Mismatch {
     recorded: i64,
     replayed: i64,
     /// The last revision at which they agreed.
-    pub(crate) confirmed: i64,
+    pub confirmed: i64,
 }
 
 impl Mismatch {

@@ -14,7 +14,7 @@ use crate::catalog::Stored;
 use crate::focus::Focus;
 use crate::layout::{LogName, Name};
 use crate::store::{Listed, Store, StoreError};
-use crate::{Catalog, Moment, claim};
+use crate::{Catalog, Moment};
 
 /// The highest merge level.
 const TOP_LEVEL: u8 = 3;
@@ -105,28 +105,54 @@ impl Store {
         focus: Focus,
     ) -> Result<Survey, StoreError> {
         outline.scope.focus = focus;
-        outline.marks = Catalog::from_listed(self.list_all("marks/").await?).marks;
+        let Catalog { marks, last_written_mark, .. } = Catalog::from_listed(self.list_all("marks/").await?);
+        (outline.marks, outline.last_written_mark) = (marks, last_written_mark);
         outline.has_manifest = self.find_object(&Name::Manifest).await?.is_some();
-        // Each claim record states the last uploaded index. Read the records before listing the log objects, so that
-        // all entries up to those indexes are already stored when the listing runs.
-        let mut announced = Vec::new();
-        for line in outline.restorable_lines().collect::<Vec<_>>() {
-            let record =
-                claim::last_renewal(self, &outline, line).await?.filter(|record| record.shipper.shipped > 0);
-            outline.scope.ends.extend(record.as_ref().map(|record| (line, record.last_log())));
-            announced.push((line, record.map_or(0, |record| record.shipper.shipped)));
-        }
+        self.read_claims(&mut outline).await?;
 
         let mut scan = Scan::new(self, outline.clone(), limits, true);
         scan.run().await?;
         let catalog = &scan.survey.catalog;
-        let is_whole =
-            |(line, shipped): &(u64, u64)| !catalog.lists_end_of(*line) || catalog.reaches(*line, *shipped);
-        if scan.has_skipped && !scan.survey.is_partial && !announced.iter().all(is_whole) {
+        let is_whole = |line| {
+            let shipped = catalog.claim(line).map_or(0, |record| record.shipper.shipped);
+            !catalog.lists_end_of(line) || catalog.reaches(line, shipped)
+        };
+        if scan.has_skipped && !scan.survey.is_partial && !catalog.restorable_lines().all(is_whole) {
             scan = Scan::new(self, outline, limits, false);
             scan.run().await?;
         }
         Ok(scan.survey)
+    }
+
+    /// Adds the newest claim record of each timeline that has a full backup.
+    pub(crate) async fn read_claims(&self, catalog: &mut Catalog) -> Result<(), StoreError> {
+        for (line, epoch) in catalog.shippers.clone() {
+            if !catalog.fulls(line).is_empty() {
+                // The record was listed, so a reply that it is missing is doubtful.
+                let record = match self.find_claim(line, epoch).await? {
+                    None => self.find_claim(line, epoch).await?,
+                    found => found,
+                };
+                catalog.claims.insert(line, record.and_then(Result::ok));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what else may show that the archive lacks changes: a claim record that the listing has left out, and the mark
+    /// that was stored last. Members do without, because it costs requests.
+    pub async fn read_further_signs(&self, catalog: &mut Catalog) -> Result<(), StoreError> {
+        for line in Vec::from_iter(catalog.restorable_lines()) {
+            let listed = catalog.shippers.iter().find(|(of, _)| *of == line).map_or(0, |(_, epoch)| *epoch);
+            if let Some(record) = self.find_claim(line, listed + 1).await? {
+                catalog.claims.insert(line, record.ok());
+            }
+        }
+
+        if let Some(name) = &catalog.last_written_mark {
+            catalog.newest_mark = self.find_mark(name).await?.and_then(Result::ok);
+        }
+        Ok(())
     }
 
     /// Returns a catalog of only the timelines, the full backups and the newest claim epochs. It lists no log objects.

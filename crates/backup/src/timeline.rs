@@ -21,6 +21,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::gap::{Extent, Gap};
 use crate::layout::Name;
 use crate::records::{self, Cause, LineRecord, Parent};
 use crate::store::{Store, StoreError};
@@ -66,6 +67,9 @@ pub enum ChoiceError {
     /// The target is, or may be, on an unaccepted timeline.
     #[error("{0}")]
     Unaccepted(Unaccepted),
+    /// The target is, or may be, on a newer timeline than the plan's, and that timeline cannot be restored.
+    #[error("{gap}")]
+    Unrestorable { gap: Gap, older: Box<Plan> },
 }
 
 /// The content of `lines/<line>.accepted.json`. Only the existence of the object has an effect.
@@ -125,18 +129,89 @@ impl Timelines {
         let is_only_one = catalog.lines.union(&restorable).count() <= 1;
         let mut records = BTreeMap::new();
         for line in catalog.lines.iter().filter(|_| !is_only_one) {
-            match store.get(&Name::Line(*line)).await {
-                Ok(bytes) => records.extend(records::read(&bytes).ok().map(|record| (*line, record))),
-                Err(error) if error.is_missing() => {}
-                Err(error) => return Err(error),
-            }
+            records.extend(store.find_line(*line).await?.and_then(Result::ok).map(|record| (*line, record)));
         }
+        let mut timelines =
+            Self { records, accepted: catalog.accepted.clone(), restorable, ..Self::default() };
+
         let fulls = catalog.all_fulls().iter().map(|full| (full.name.time, full.name.line));
         let logs = catalog.all_logs().iter().map(|log| (log.name.time, log.name.line));
         let written_last = fulls.chain(logs).max().map(|(_, line)| line);
-        let current = [catalog.lines.last().copied(), restorable.last().copied(), written_last];
-        let current = current.into_iter().flatten().collect();
-        Ok(Self { records, accepted: catalog.accepted.clone(), restorable, current })
+        let newest = timelines.restorable.last().copied();
+        let has_ended = |line: &u64| {
+            newest.and_then(|newest| timelines.has_continued(catalog, *line, newest)) == Some(false)
+        };
+
+        let current = [catalog.lines.last().copied(), newest, written_last.filter(|line| !has_ended(line))];
+        timelines.current = current.into_iter().flatten().collect();
+        Ok(timelines)
+    }
+
+    /// Returns whether `older` got entries after `newer` began, or `None` if the record of `newer` does not show that.
+    fn has_continued(&self, catalog: &Catalog, older: u64, newer: u64) -> Option<bool> {
+        let end = self.records.get(&newer)?.older_ends.get(&older)?;
+        Some(catalog.last_uploaded(older) > *end)
+    }
+
+    /// Fails if an older timeline continued after `newer` began, because the choice is then ambiguous.
+    fn check_older(&self, catalog: &Catalog, newer: u64) -> Result<(), PlanError> {
+        let newer_start = catalog.fulls(newer).iter().map(|full| full.name.time).min().unwrap_or_default();
+        for older in self.restorable.range(..newer).copied() {
+            let fulls = catalog.fulls(older).iter().map(|full| full.name.time);
+            let logs = catalog.logs(older).iter().map(|log| log.name.time);
+            let older_end = fulls.chain(logs).chain(catalog.unlisted_end(older)).max().unwrap_or_default();
+
+            // The records of earlier releases leave only the times to compare.
+            if self.has_continued(catalog, older, newer).unwrap_or(older_end > newer_start) {
+                return Err(PlanError::Ambiguous { older, older_end, newer, newer_start });
+            }
+        }
+        Ok(())
+    }
+
+    /// Plans on the first of `lines` that reaches back to the target.
+    fn plan_first(
+        &self,
+        catalog: &Catalog,
+        target: Target,
+        lines: impl Iterator<Item = u64>,
+    ) -> Result<Plan, PlanError> {
+        let mut planned = Err(PlanError::Empty { line: None });
+        for line in lines {
+            self.check_older(catalog, line)?;
+            planned = catalog.plan(target, Some(line));
+
+            // A timeline that has lost its first full backup had the revision, which is another state in older ones.
+            let had_it = self.is_own_revision(line, target)
+                && catalog
+                    .logs(line)
+                    .iter()
+                    .any(|log| log.name.revision.is_some() && !target.is_passed_by(log.name.point()));
+            if had_it || !matches!(planned, Err(PlanError::TooOld { .. })) {
+                break;
+            }
+        }
+        planned
+    }
+
+    /// Returns whether the target is a revision that `line` cannot have inherited from its parent.
+    fn is_own_revision(&self, line: u64, target: Target) -> bool {
+        matches!(target, Target::Revision(wanted) if self.parent(line).is_none_or(|parent| wanted > parent.revision))
+    }
+
+    /// Returns the gap of a timeline after the plan's that may have the target, but has no full backup.
+    fn unrestorable_successor(&self, catalog: &Catalog, plan: &Plan) -> Option<Gap> {
+        let newer = catalog.logged_lines().into_iter().filter(|line| *line > plan.line);
+        newer.flat_map(|line| catalog.gaps(line)).find(|gap| match gap.extent {
+            Extent::NoFullBackup { .. } if plan.target == Target::Newest => true,
+            Extent::NoFullBackup { .. } => {
+                let first = catalog.logs(gap.line)[0].name.point();
+                !gap.is_expected
+                    && self.is_own_revision(gap.line, plan.target)
+                    && !plan.target.is_passed_by(first)
+            }
+            _ => false,
+        })
     }
 
     /// The point that `line` was restored from, if it was restored from this archive.
@@ -195,17 +270,18 @@ impl Timelines {
     /// The target cannot be reached, or it is not clear which timeline is meant.
     pub fn plan(&self, catalog: &Catalog, target: Target) -> Result<Plan, ChoiceError> {
         let refuse = |found: Option<Unaccepted>| found.map(ChoiceError::Unaccepted).map_or(Ok(()), Err);
+        let newest_first = self.restorable.iter().rev().copied();
         let plan = match target {
             Target::Newest | Target::Index(_) => {
                 refuse(self.unaccepted())?;
-                catalog.plan(target, None)?
+                self.plan_first(catalog, target, newest_first)?
             }
             Target::Time(time) => {
                 let has_begun =
                     |line: &u64| self.records.get(line).is_some_and(|record| record.line.created <= time);
                 let live = self.restorable.iter().copied().rfind(has_begun);
                 refuse(live.and_then(|line| self.check(line)))?;
-                match catalog.plan(target, None)? {
+                match self.plan_first(catalog, target, newest_first)? {
                     // The plan uses an older timeline than the one that was active at the target time, because the
                     // active timeline no longer reaches back to that time. The older timeline does not have the state
                     // at that time, so plan on the active timeline instead.
@@ -228,7 +304,11 @@ impl Timelines {
             }
         };
         refuse(self.check(plan.line))?;
-        Ok(plan)
+
+        match self.unrestorable_successor(catalog, &plan) {
+            Some(gap) => Err(ChoiceError::Unrestorable { gap, older: Box::new(plan) }),
+            None => Ok(plan),
+        }
     }
 
     /// Plans a restore to a revision. The same revision can occur in unrelated timelines. So this searches only the
@@ -236,15 +316,7 @@ impl Timelines {
     fn plan_revision(&self, catalog: &Catalog, target: Target) -> Result<Plan, PlanError> {
         let newest = self.restorable.iter().copied().rfind(|line| !self.is_unaccepted(*line));
         let ancestry = newest.into_iter().flat_map(|line| self.ancestry(line));
-        let mut planned = Err(PlanError::Empty { line: None });
-        for line in ancestry.filter(|line| self.restorable.contains(line)) {
-            catalog.check_older(line)?;
-            planned = catalog.plan(target, Some(line));
-            if !matches!(planned, Err(PlanError::TooOld { .. })) {
-                break;
-            }
-        }
-        planned
+        self.plan_first(catalog, target, ancestry.filter(|line| self.restorable.contains(line)))
     }
 }
 
@@ -459,6 +531,65 @@ mod tests {
             (chosen(&store, day(25)).await, chosen(&store, day(15)).await),
             ("too old".into(), "1".into())
         );
+    }
+
+    #[tokio::test]
+    async fn overlapping_timelines_are_ambiguous_until_a_later_one_begins() {
+        let store = Store::in_memory();
+        add(&store, 1, None, [1, 50]).await;
+        add(&store, 2, Some((1, 30)), [30, 60]).await;
+        let log = LogName { level: 0, line: 1, first: 51, last: 51, revision: None, time: Moment(25 * DAY) };
+        store.put(&Name::Log(log), "x".into()).await.unwrap();
+        assert!(chosen(&store, Target::Newest).await.contains("overlapping timelines: timeline 1 ends"));
+
+        add(&store, 3, Some((2, 40)), [40, 45]).await;
+        assert_eq!(chosen(&store, Target::Newest).await, "3");
+        assert!(
+            chosen(&store, Target::Revision(35)).await.contains("overlapping timelines: timeline 1 ends")
+        );
+    }
+
+    #[tokio::test]
+    async fn no_clock_decides_whether_timelines_overlap() {
+        for (recorded_end, time, is_ambiguous) in
+            [(51, 99 * DAY, false), (50, DAY, true), (50, 99 * DAY, true)]
+        {
+            let store = Store::in_memory();
+            add(&store, 1, None, [1, 50]).await;
+            add(&store, 2, Some((1, 30)), [30, 60]).await;
+            let mut record = store.find_line(2).await.unwrap().unwrap().unwrap();
+            record.older_ends.insert(1, recorded_end);
+            store.put(&Name::Line(2), records::write(&record)).await.unwrap();
+
+            let log = LogName { level: 0, line: 1, first: 51, last: 51, revision: None, time: Moment(time) };
+            store.put(&Name::Log(log), "x".into()).await.unwrap();
+            assert_eq!(chosen(&store, Target::Newest).await != "2", is_ambiguous, "{recorded_end} {time}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lost_full_backup_does_not_select_the_same_revision_of_an_older_timeline() {
+        for has_later_full in [false, true] {
+            let store = Store::in_memory();
+            add(&store, 1, None, [1, 50]).await;
+            add(&store, 2, Some((1, 30)), [30, 60]).await;
+            let first = store.catalog().await.unwrap().fulls(2)[0].name;
+            let log =
+                LogName { level: 0, line: 2, first: 30, last: 30, revision: Some(30), time: first.time };
+            store.put(&Name::Log(log), "x".into()).await.unwrap();
+            store.delete(&Name::Full(first)).await.unwrap();
+            if has_later_full {
+                store
+                    .put(&Name::Full(FullName { index: 60, revision: 60, ..first }), "x".into())
+                    .await
+                    .unwrap();
+            }
+
+            assert_eq!(chosen(&store, Target::Revision(20)).await, "1");
+            for target in [Target::Revision(40), Target::Newest] {
+                assert_ne!(chosen(&store, target).await, "1", "{target:?}");
+            }
+        }
     }
 
     #[tokio::test]

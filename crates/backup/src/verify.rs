@@ -33,6 +33,8 @@ pub struct Verification {
     pub equal: usize,
     /// The full backups that did not match.
     pub different: Vec<FullName>,
+    /// Whether the replay was [unverified](Replayed::is_unverified) after the last full backup that matched.
+    pub is_unverified: bool,
 }
 
 /// A summary that is equal for two databases with the same state.
@@ -66,16 +68,8 @@ pub async fn verify(
         // Replay up to this full backup, if the log objects reach it.
         let reached = match current {
             Some(verification) if verification.to.index < full.name.index => {
-                verification.to = replay_from(
-                    store,
-                    catalog,
-                    &verification.to,
-                    Target::Index(full.name.index),
-                    disk,
-                    &replayed,
-                    notify,
-                )
-                .await?;
+                let target = Target::Index(full.name.index);
+                advance(store, catalog, verification, target, disk, &replayed, notify).await?;
                 (verification.to.index == full.name.index).then_some(verification)
             }
             Some(verification) => {
@@ -83,10 +77,10 @@ pub async fn verify(
             }
             None => None,
         };
-        if let Err(damage) = download_full(store, &full, &**disk, &copied, notify).await? {
+        if let Err(damage) = download_full(store, &full, disk, &copied, notify).await? {
             let object = Name::Full(full.name);
             if damage.needs_key_or_upgrade() {
-                return Err(RestoreError::Locked { object, damage: Box::new(damage) });
+                return Err(RestoreError::Locked { object, damage: Box::new(damage), reached: None });
             }
             // A missing full backup is not damage if retention deleted it after the listing.
             if matches!(damage, Damage::Gone(_)) && !store.outline().await?.fulls(line).contains(&full) {
@@ -101,6 +95,7 @@ pub async fn verify(
             let expected = digest(disk, &copied)?;
             if found == expected {
                 verification.equal += 1;
+                verification.is_unverified = false;
                 continue;
             }
             if (Digest { editable: expected.editable, ..found }) != expected {
@@ -116,37 +111,50 @@ pub async fn verify(
         disk.rename(&copied, &replayed).map_err(failed)?;
         let FullName { line, index, revision, time, .. } = full.name;
         let to = Restored { line, index, revision, time, is_short: false };
-        verifications.push(Verification { from: full.name, to, equal: 0, different: Vec::new() });
+        verifications.push(Verification {
+            from: full.name,
+            to,
+            equal: 0,
+            different: Vec::new(),
+            is_unverified: false,
+        });
     }
     if let Some(verification) = verifications.last_mut() {
-        verification.to =
-            replay_from(store, catalog, &verification.to, Target::Newest, disk, &replayed, notify).await?;
+        advance(store, catalog, verification, Target::Newest, disk, &replayed, notify).await?;
     }
     Ok(verifications)
 }
 
-/// Replays the entries after `from` onto `file`. Damaged objects stay in `catalog`, because a replay from a later full
+/// Replays the entries after the end of `verification` onto `file`. Damaged objects stay in `catalog`, because a replay from a later full
 /// backup may need only their intact part.
-async fn replay_from(
+async fn advance(
     store: &Store,
     catalog: &Catalog,
-    from: &Restored,
+    verification: &mut Verification,
     target: Target,
     disk: &Arc<dyn Disk>,
     file: &Path,
     notify: &mut dyn FnMut(Event<'_>),
-) -> Result<Restored, RestoreError> {
-    let Restored { line, index, revision, time, .. } = *from;
+) -> Result<(), RestoreError> {
+    let Restored { line, index, revision, time, .. } = verification.to;
     let name = FullName { line, index, revision, time, encrypted: false };
     let is_wanted = |first: u64| !matches!(target, Target::Index(last) if first > last);
     let logs = catalog.follow(line, index).take_while(|log| is_wanted(log.name.first)).copied().collect();
     let plan = Plan { line, target, full: Stored { name, bytes: 0 }, logs };
 
-    let (Replayed { restored, .. }, mismatch) =
+    let (Replayed { restored, is_unverified, .. }, mismatch) =
         replay_logs(store, &mut catalog.clone(), &plan, disk.clone(), file, &mut OnEvent(notify)).await?;
-    let Some(mismatch) = mismatch else { return Ok(restored) };
-    notify(Event::Damaged { object: &Name::Log(mismatch.object), error: &mismatch.into_error(file).into() });
-    Ok(Restored { is_short: true, ..restored })
+    verification.to = restored;
+    verification.is_unverified |= is_unverified;
+
+    if let Some(mismatch) = mismatch {
+        notify(Event::Damaged {
+            object: &Name::Log(mismatch.object),
+            error: &mismatch.into_error(file).into(),
+        });
+        verification.to.is_short = true;
+    }
+    Ok(())
 }
 
 fn digest(disk: &Arc<dyn Disk>, file: &Path) -> Result<Digest, ReplayError> {
@@ -183,8 +191,8 @@ fn digest(disk: &Arc<dyn Disk>, file: &Path) -> Result<Digest, ReplayError> {
 }
 
 impl Verification {
-    /// Whether all full backups matched and no entries were damaged or missing.
+    /// Whether all full backups matched and no entries were damaged, missing or unverified.
     pub fn passed(&self) -> bool {
-        self.different.is_empty() && !self.to.is_short
+        self.different.is_empty() && !self.to.is_short && !self.is_unverified
     }
 }

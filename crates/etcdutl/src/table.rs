@@ -177,12 +177,18 @@ static TARGET_FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "refuse-gaps",
         Kind::Bool,
-        "fail instead of restoring an older state if the latest changes are missing (default: true if $ETCDUTL_REFUSE_GAPS is true)",
+        "fail if changes are missing or cannot be verified (default: true, unless $ETCDUTL_REFUSE_GAPS is false)",
     ),
     FlagSpec::new(
         "kubernetes",
         Kind::Bool,
-        "raise the revision and mark older revisions as compacted, so that Kubernetes components re-list instead of trusting stale caches",
+        "raise the revision and mark older revisions as compacted, so that Kubernetes and other clients re-list instead of trusting \
+         stale caches; --bump-revision replaces it (default: true for a data directory, false for --snapshot-file)",
+    ),
+    FlagSpec::new(
+        "inspect",
+        Kind::Bool,
+        "restore a copy for inspection, which keeps its revisions and history, and never writes to a backup archive",
     ),
     FlagSpec::new(
         "dry-run",
@@ -415,8 +421,9 @@ pub static ROOT: Command = Command::group(
                 .persistent(RESTORE_FLAGS)
                 .long(
                     "Point-in-time recovery: creates a member's data directory at any revision or time that the archive covers,\n\
-                     including keys and their history, leases, users, roles and alarms. All members that are restored with the\n\
+                     including keys, leases, users, roles and alarms. All members that are restored with the\n\
                      same arguments form one cluster, provided that no member uploads to the archive in the meantime.\n\n\
+                     The command fails unless the archive proves the point, and then prints a command for the nearest one.\n\
                      The last line of output gives the timeline, revision, time in UTC, number of keys, and any gap.\n\
                      Formats: simple, json.\n",
                 ),

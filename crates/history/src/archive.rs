@@ -4,7 +4,6 @@ use std::io;
 use std::path::Path;
 
 use backup::catalog::Stored;
-use backup::gap::missing_tail;
 use backup::layout::{FullName, Name};
 use backup::observer::{AppliedRevision, Observer, UNVERIFIED};
 use backup::records::{self, Line, Manifest};
@@ -137,12 +136,12 @@ impl Archive {
         }
 
         if target == Target::Newest {
-            let Self { store, catalog, timeline, .. } = self;
+            let Self { catalog, timeline, .. } = self;
             segment.is_cut_short = catalog.logs(*timeline).iter().any(|log| log.name.last > reached.index)
-                || missing_tail(store, catalog, *timeline).await?.is_some();
+                || catalog.missing_tail(*timeline).is_some();
             if !segment.is_cut_short {
                 // An idle cluster confirms regularly that there is nothing to upload.
-                let confirmed = backup::claim::stored_until(store, catalog, *timeline).await?;
+                let confirmed = catalog.complete_until(*timeline);
                 segment.end.time = segment.end.time.max(confirmed.map(|time| time.min(self.listed)));
             }
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::observer::{Observer, Replayed};
+use backup::proof::{Cause, Evidence, prove};
 use backup::restore::restore_observed;
 use backup::store::Store;
 use backup::{Catalog, Plan};
@@ -66,9 +67,20 @@ impl Database {
         file: &Path,
         allows_unverified: bool,
     ) -> Result<Self, Error> {
-        let target = plan.target;
-        let replayed = restore(store, catalog, plan, file, &mut ()).await?;
-        replayed.require_exact(target, allows_unverified).map_err(Error::Refused)?;
+        let replayed = restore(store, catalog, plan.clone(), file, &mut ()).await?;
+
+        // The member that has sent these objects has judged the rest of the archive.
+        if let Err(unproven) = prove(&plan, Evidence { catalog: None, replayed: Some(&replayed) }) {
+            match unproven.cause {
+                Cause::Unverified if allows_unverified => {}
+                Cause::Unverified => {
+                    return Err(Error::Refused(format!(
+                        "{unproven}. Choose another point, or accept the risk with --allow-unverified"
+                    )));
+                }
+                _ => return Err(Error::Refused(unproven.to_string())),
+            }
+        }
         Snapshot::open(file, "the restored database").map(Self)
     }
 

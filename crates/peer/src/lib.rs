@@ -75,7 +75,7 @@ pub use log::{Fields, Log};
 pub use metrics::{Gauge, Metrics, PeerMetrics, SavedDatabase};
 pub use repair::{CopyError, CopyRequest, OutgoingCopy};
 pub use series::{Distribution, Series, Value};
-pub use status::Contact;
+pub use status::{Contact, PeerClock};
 pub use telemetry::log::Level;
 pub use telemetry::metrics::kinds::{Counter, Histogram};
 pub use transport::Transport;

@@ -33,7 +33,7 @@ use crate::pipeline::{self, Pipeline};
 use crate::prober::{self, Prober};
 use crate::reader::StreamReader;
 use crate::snapshot::send::SnapshotSender;
-use crate::status::{Contact, PeerStatus};
+use crate::status::{Contact, PeerClock, PeerStatus};
 use crate::stream_writer::StreamWriter;
 use crate::url::{PeerUrl, UrlPicker};
 
@@ -181,6 +181,7 @@ impl Peer {
             shared: self.base.shared.clone(),
             picker: self.base.picker.clone(),
             metrics: self.base.metrics.clone(),
+            status: self.base.status.clone(),
         };
         self.base.spawn(prober.run());
     }
@@ -248,6 +249,10 @@ impl Peer {
 
     pub(crate) fn active_since(&self) -> Option<Instant> {
         self.base.status.active_since()
+    }
+
+    pub(crate) fn clock(&self) -> Option<PeerClock> {
+        self.base.status.clock()
     }
 
     pub(crate) fn contact(&self) -> Contact {

@@ -4,6 +4,8 @@
 //! probe every 4 s. The results are first reported after 5 s, and then every 30 s while the peer is healthy. Each
 //! report adds one sample to the round-trip histogram.
 //!
+//! Unlike in etcd, one more probe is sent as soon as a new peer is connected, because the backup waits for its clock.
+//!
 //! **Source**: etcd `server/etcdserver/api/rafthttp/probing_status.go`, module `probing`.
 
 use std::sync::Arc;
@@ -18,8 +20,9 @@ use crate::context::Shared;
 use crate::identity::bare_request;
 use crate::link::{Link, LinkError, LinkLimits, full, read_body};
 use crate::metrics::PeerMetrics;
+use crate::status::{PeerClock, PeerStatus};
 use crate::url::{PeerUrl, UrlPicker};
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 /// The HTTP path at which a member responds to probes.
 pub(crate) const PATH: &str = "/raft/probing";
@@ -31,6 +34,7 @@ pub(crate) const SNAPSHOTS: &str = "ROUND_TRIPPER_SNAPSHOT";
 const HEALTHY_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const UNHEALTHY_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The size limit for a response body.
 const MAX_RESPONSE_BYTES: usize = 4096;
 
@@ -92,6 +96,7 @@ pub(crate) struct Prober {
     pub(crate) shared: Arc<Shared>,
     pub(crate) picker: Arc<UrlPicker>,
     pub(crate) metrics: Arc<PeerMetrics>,
+    pub(crate) status: Arc<PeerStatus>,
 }
 
 impl Prober {
@@ -107,6 +112,11 @@ impl Prober {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut results = ProbeResults::default();
         let mut next_report = Box::pin(sleep(UNHEALTHY_REPORT_INTERVAL));
+
+        if self.name == RAFT_MESSAGES && timeout(period, self.connected()).await.is_ok() {
+            self.probe(&mut link, &mut results).await;
+        }
+
         loop {
             tokio::select! {
                 _ = ticks.tick() => self.probe(&mut link, &mut results).await,
@@ -118,11 +128,24 @@ impl Prober {
         }
     }
 
+    async fn connected(&self) {
+        while !self.status.is_active() {
+            sleep(CONNECTION_POLL_INTERVAL).await;
+        }
+    }
+
     async fn probe(&self, link: &mut Link, results: &mut ProbeResults) {
         let url = self.picker.pick();
         let started = Instant::now();
         match self.send_probe(link, &url).await {
-            Ok(their_now) => results.record(started.elapsed(), their_now),
+            Ok(time) => {
+                results.record(started.elapsed(), time);
+                self.status.set_clock(PeerClock {
+                    time,
+                    sent: started.into_std(),
+                    received: Instant::now().into_std(),
+                });
+            }
             Err(error) => {
                 link.close();
                 results.record_failure(error);

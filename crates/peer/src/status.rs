@@ -31,6 +31,17 @@ pub enum Contact {
     Down,
 }
 
+/// The time that a peer has stated in its response to a probe.
+#[derive(Clone, Copy, Debug)]
+pub struct PeerClock {
+    /// The peer's time.
+    pub time: jiff::Timestamp,
+    /// When the probe was sent.
+    pub sent: std::time::Instant,
+    /// When the response arrived.
+    pub received: std::time::Instant,
+}
+
 #[derive(Debug)]
 pub(crate) struct PeerStatus {
     id: MemberId,
@@ -41,6 +52,7 @@ pub(crate) struct PeerStatus {
     last_heard: Mutex<Option<Instant>>,
     /// The number of incoming streams from this peer that are currently being read.
     incoming_streams: AtomicUsize,
+    clock: Mutex<Option<PeerClock>>,
 }
 
 /// Counts an incoming stream as open until it is dropped.
@@ -61,6 +73,7 @@ impl PeerStatus {
             active_since: Mutex::new(None),
             last_heard: Mutex::new(None),
             incoming_streams: AtomicUsize::new(0),
+            clock: Mutex::new(None),
         }
     }
 
@@ -116,6 +129,14 @@ impl PeerStatus {
 
     pub(crate) fn last_heard(&self) -> Option<Instant> {
         *self.last_heard.lock()
+    }
+
+    pub(crate) fn set_clock(&self, clock: PeerClock) {
+        *self.clock.lock() = Some(clock);
+    }
+
+    pub(crate) fn clock(&self) -> Option<PeerClock> {
+        *self.clock.lock()
     }
 
     pub(crate) fn is_active(&self) -> bool {

@@ -230,6 +230,11 @@ impl Transport {
         Some(since.into_std())
     }
 
+    /// Returns the last reading of a peer's clock.
+    pub fn clock(&self, id: MemberId) -> Option<crate::PeerClock> {
+        self.inner.peer(id)?.clock()
+    }
+
     /// Returns what was recently observed of a peer. This notices a silent network partition sooner than
     /// [`Transport::active_since`].
     pub fn contact(&self, id: MemberId) -> Contact {

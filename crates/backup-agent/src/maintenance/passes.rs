@@ -8,8 +8,9 @@ use std::time::Duration;
 use backup::layout::FullName;
 use backup::maintenance::{Pass, maintain_and_check};
 use backup::members::Combined;
+use backup::proof::{Evidence, prove};
 use backup::store::StoreError;
-use backup::{Catalog, Moment};
+use backup::{Catalog, Moment, Target};
 use telemetry::log;
 use tokio::task::JoinHandle;
 
@@ -161,7 +162,7 @@ impl Passes {
                 {
                     report_window(shipping, catalog, timeline);
                     self.checked = catalog.all_fulls().last().map(|full| full.name);
-                    return find_gap(catalog, timeline, expected);
+                    return find_gap(catalog.clone(), timeline, expected);
                 }
             }
             Ok(Err(error)) => self.record_failure(shipping, error.to_string(), prunes),
@@ -269,7 +270,11 @@ fn report_window(shipping: &Shipping, catalog: &Catalog, timeline: u64) {
 }
 
 /// Returns the entries up to `expected` that cannot be replayed on the last full backup.
-fn find_gap(catalog: &Catalog, timeline: u64, expected: u64) -> Option<Gap> {
-    let reached = catalog.runs(timeline).last().map_or(0, |run| run.to.index);
-    if reached < expected { Some(Gap { first: reached + 1, last: expected }) } else { None }
+fn find_gap(mut catalog: Catalog, timeline: u64, expected: u64) -> Option<Gap> {
+    catalog.expect_uploaded(timeline, expected);
+    let reached = match catalog.plan(Target::Newest, Some(timeline)) {
+        Ok(plan) => prove(&plan, Evidence::listed(&catalog)).err()?.reached.index,
+        Err(_) => 0,
+    };
+    (reached < expected).then_some(Gap { first: reached + 1, last: expected })
 }

@@ -97,7 +97,7 @@ impl Shipping {
 
         let now = self.host.now();
         let origin = local_record::read(&**self.host.disk(), &self.origin_file)?;
-        let own = Own { cluster: self.cluster, origin, now: self.host.wall_clock() };
+        let own = Own { cluster: self.cluster, origin, now: self.host.clocks().now().earliest };
         let situation = Situation {
             has_attached: self.destination.has_any()?,
             has_quorum: contact.has_applied_all_before(started),

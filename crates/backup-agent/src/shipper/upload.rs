@@ -22,18 +22,21 @@ use backup::attach::Attached;
 use backup::chunk::Provenance;
 use backup::claim::{self, Role};
 use backup::layout::Name;
-use backup::records::Report;
+use backup::records::{ClockStep, Report, Unarchived};
 use parking_lot::Mutex;
 use telemetry::log;
 use types::LogPosition;
 
 use super::{ArchiveCheck, ClaimState, POLL_INTERVAL, Shipping, ShippingError, WAITING};
-use crate::chunker::{Chunker, Next, UNKNOWN_TERM};
+use crate::chunker::{Chunker, Next, Skip, UNKNOWN_TERM};
 use crate::destination::DestinationError;
 use crate::entry_times::EntryTimes;
 use crate::leader_contact::LeaderContact;
 use crate::maintenance::Maintenance;
 use crate::status::Operation;
+
+/// The number of clock steps that the claim record keeps.
+const MAX_CLOCK_STEPS: usize = 32;
 
 /// The result of one attempt to upload entries.
 pub(super) enum Shipped {
@@ -127,7 +130,8 @@ impl Shipping {
                         return Ok(());
                     }
                     Err(error) if error.is_outage() => {
-                        self.reporter.report_error(Operation::Log, &error.to_string())
+                        state.overdue.add(Some(self.applied_state()));
+                        self.reporter.report_error(Operation::Log, &error.to_string());
                     }
                     Err(error) => return Err(error),
                 }
@@ -146,11 +150,22 @@ impl Shipping {
         // The member is stopping. Upload the remaining entries without a pause, and give up at the first error.
         loop {
             self.reporter.start_step(WAITING);
-            match self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await? {
+            let shipped = self.store_next(&mut state, &mut chunker, &mut maintenance, times, contact).await;
+            if shipped.as_ref().is_err_and(ShippingError::is_outage) && self.check_mount(&state).await.is_ok()
+            {
+                // The storage may still take the small claim record, which then tells a restore what is missing.
+                state.overdue.add(Some(self.applied_state()));
+                let stored = self.report(&mut state, &chunker, &maintenance);
+                state.claim.end(&self.options.store, stored).await?;
+                return shipped.map(drop);
+            }
+
+            match shipped? {
                 Shipped::Partial | Shipped::All => self.report_pending(&chunker),
                 Shipped::Nothing => break,
                 Shipped::TakenOver => return Ok(()),
                 Shipped::Unreadable => {
+                    state.overdue.add(Some(self.applied_state()));
                     log::warn!("stopping before the last log entries are in the backup archive, because they cannot be read from the WAL; the next member that ships backups continues from here",
                         "url" => self.options.store.url(), "last-stored-index" => chunker.stored.index);
                     break;
@@ -162,6 +177,10 @@ impl Shipping {
             }
         }
         self.end(state, &chunker, &mut maintenance).await
+    }
+
+    fn applied_state(&self) -> Unarchived {
+        Unarchived { index: self.backend.consistent_position().index, revision: self.tap.revision() }
     }
 
     fn report_pending(&self, chunker: &Chunker) {
@@ -196,7 +215,8 @@ impl Shipping {
             drop(self.tap.take_initial_snapshot());
         }
 
-        let chunker = self.start_chunker(attached, state.claim.stored(), is_new_timeline);
+        let mut chunker = self.start_chunker(attached, state.claim.stored(), is_new_timeline);
+        chunker.skip = attached.after.and_then(|stored| self.entries_to_skip(stored));
         self.take_over_status(state, attached, chunker.stored.index);
 
         // A new timeline gets a full backup anyway.
@@ -212,6 +232,16 @@ impl Shipping {
             maintenance.require_full_backup(chunker.stored.index);
         }
         (chunker, maintenance)
+    }
+
+    /// Returns the entries between an offline change of the users and the next full backup, unless another member has
+    /// archived some of them. `stored` is the last archived entry.
+    fn entries_to_skip(&self, stored: LogPosition) -> Option<Skip> {
+        let after =
+            self.full_uploader.baseline.auth_changed_after().filter(|after| stored.index <= *after)?;
+        let initial = self.tap.initial_position().map(|(initial, _)| initial);
+        let last = initial.unwrap_or_else(|| self.backend.consistent_position());
+        (last.index > after).then_some(Skip { after, last })
     }
 
     /// Returns a chunker that starts where the table at the top of this file says. The previous holder of the claim has
@@ -232,7 +262,7 @@ impl Shipping {
         let is_claim_current = stored.index >= announced && until > Moment::default();
         let unarchived_since = if is_claim_current { until } else { attached.time };
         // Either time may come from another member's clock, which can be ahead.
-        let unarchived_since = unarchived_since.min(self.host.wall_clock());
+        let unarchived_since = unarchived_since.min(self.host.clocks().now().earliest);
         Chunker::new(attached.line, stored, unarchived_since, until, applied)
     }
 
@@ -241,6 +271,7 @@ impl Shipping {
         self.reporter.became_shipper(self.member, &self.name, attached.line, stored_index);
 
         let before = state.claim.reported().cloned().unwrap_or_default();
+        state.overdue.add(before.unarchived);
         state.last_log = if attached.after.is_some() { attached.time } else { before.last_log };
         if before.window_start > Moment::default() {
             self.reporter.set_window_start(Some(before.window_start));
@@ -299,7 +330,19 @@ impl Shipping {
 
         let encrypted = !self.options.recipients.is_empty();
         let stored = (chunker.stored.index, chunker.completeness.until());
-        state.claim.report(Report { last_log: state.last_log, encrypted, ..self.reporter.report() }, stored);
+        state.overdue.note(self.applied_state(), self.host.now(), self.options.interval);
+        let unarchived = state.overdue.after(chunker.stored.index);
+
+        let mut clock_steps =
+            state.claim.reported().map(|report| report.clock_steps.clone()).unwrap_or_default();
+        let step = self.host.clocks().take_step_back();
+        clock_steps.extend(step.map(|time| ClockStep { index: self.applied_state().index, time }));
+        clock_steps.drain(..clock_steps.len().saturating_sub(MAX_CLOCK_STEPS));
+
+        state.claim.report(
+            Report { last_log: state.last_log, encrypted, unarchived, clock_steps, ..self.reporter.report() },
+            stored,
+        );
         stored
     }
 
@@ -344,6 +387,7 @@ impl Shipping {
         times: &Mutex<EntryTimes>,
         contact: &mut LeaderContact,
     ) -> Result<Shipped, ShippingError> {
+        self.host.compare_clocks();
         contact.poll();
         chunker.completeness.confirm(contact.confirmed_until());
 
@@ -370,7 +414,8 @@ impl Shipping {
         let store = &self.options.store;
 
         // Estimated times follow a pause or a partition, during which another member may have taken over.
-        if header.provenance != Provenance::Recorded && state.claim.is_taken_over(store).await? {
+        if matches!(header.provenance, Provenance::Bounded { .. }) && state.claim.is_taken_over(store).await?
+        {
             return Ok(Shipped::TakenOver);
         }
 
@@ -390,7 +435,8 @@ impl Shipping {
         times.lock().forget(header.last.index);
 
         self.reporter.set_archived(chunker.completeness.until(), header.last.index, header.revision);
-        let age = Duration::from_millis(self.host.wall_clock().0.saturating_sub(header.last_time.0));
+        let age =
+            Duration::from_millis(self.host.clocks().now().earliest.0.saturating_sub(header.last_time.0));
         self.reporter.set_lag(age.saturating_sub(self.options.interval));
         Ok(if is_more { Shipped::Partial } else { Shipped::All })
     }

@@ -8,6 +8,7 @@
 //! - A read takes no more memory than its object can legitimately hold. See `download`.
 
 mod azure;
+mod clock;
 mod confirm;
 mod create;
 mod dial;
@@ -49,6 +50,7 @@ use self::transport::Transport;
 use crate::age::Identity;
 use crate::layout::Name;
 
+pub use clock::ClockReading;
 pub use error::StoreError;
 pub use list::Listed;
 pub use location::{check_url, display_url};
@@ -177,6 +179,11 @@ impl Store {
     /// response, including retries; for a directory they are operations.
     pub fn requests(&self) -> Requests {
         self.counters.totals()
+    }
+
+    /// Returns the last reading of the storage's clock. A directory has none: its files are dated by their writer.
+    pub fn clock(&self) -> Option<ClockReading> {
+        self.counters.clock.last()
     }
 
     /// Counts an operation on a directory or an in-memory archive. For object storage this does nothing, because the

@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use http::{Method, Request};
 
+use super::clock::StorageClock;
+
 /// How many requests a [`Store`](super::Store) has made since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Requests {
@@ -51,15 +53,19 @@ pub(super) fn completes_upload<B>(request: &Request<B>) -> bool {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counters([AtomicU64; 4]);
+pub(super) struct Counters {
+    requests: [AtomicU64; 4],
+    /// Every response that is counted also shows the storage's time.
+    pub clock: StorageClock,
+}
 
 impl Counters {
     pub fn add(&self, kind: RequestKind) {
-        self.0[kind as usize].fetch_add(1, Relaxed);
+        self.requests[kind as usize].fetch_add(1, Relaxed);
     }
 
     pub fn totals(&self) -> Requests {
-        let total = |kind: RequestKind| self.0[kind as usize].load(Relaxed);
+        let total = |kind: RequestKind| self.requests[kind as usize].load(Relaxed);
         Requests {
             put: total(RequestKind::Put),
             get: total(RequestKind::Get),

@@ -99,6 +99,7 @@ impl HttpService for Transport {
 
         let request = request.map(TrackedBody::new);
         let movement = request.body().movement();
+        let sent = std::time::Instant::now();
         let response = movement.unless_stalled(timeout, self.client.request(request)).await;
 
         let was_slow = movement.idle_time() > self.response_timeout / 2;
@@ -112,6 +113,7 @@ impl HttpService for Transport {
 
         let response = response.ok_or_else(timed_out)?.map_err(failed)?;
         self.counters.add(kind);
+        self.counters.clock.observe(response.headers(), sent);
         // Allow more time for the body of a listing, because S3 may send the response headers long before the body.
         let timeout = if is_list { SLOW_LIST_TIMEOUT } else { timeout };
         let is_object = kind == RequestKind::Get && response.status().is_success();

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use backup::age::{self, Identity};
+use backup::gap::{Extent, Gap, Sign};
 use backup::layout::{FullName, LogName, MarkName, Name};
+use backup::proof::{Cause, Evidence, prove as prove_point};
 use backup::records::{self, Line, Manifest, Mark, Shipper};
 use backup::restore::{Event, RestoreError, Restored, restore};
 use backup::store::{Created, Missing, Store};
@@ -303,7 +305,8 @@ async fn an_archive_is_verified_by_restoring_it() {
     assert!(verification.passed());
     // A full backup is intact, but holds different data.
     let mut other = Member::new();
-    (0..9).for_each(|_| other.step(&Step::Put { key: 1, lease: 0 }));
+    other.step(&Step::Empty);
+    (0..8).for_each(|_| other.step(&Step::Put { key: 1, lease: 0 }));
     other.copy();
     put_full(&store, full_name(9, 9), &other.copies[0].2).await;
     let (verifications, _) = prove(&store).await;
@@ -316,8 +319,7 @@ async fn an_archive_is_verified_by_restoring_it() {
     assert_eq!(parts, [(1, 5), (9, 13)]);
     flip(&store, Name::Log(log_name(0, 12, 13))).await;
     let (verifications, damaged) = prove(&store).await;
-    // The second report is that the replay on the foreign full backup misses the recorded revision.
-    assert_eq!((verifications[1].to.index, verifications[1].passed(), damaged), (11, false, 2));
+    assert_eq!((verifications[1].to.index, verifications[1].passed(), damaged), (11, false, 1));
 }
 
 /// Members merge and delete objects while a restore is running.
@@ -348,8 +350,13 @@ async fn missing_uploads_are_reported() {
     let record = Shipper { shipped: last, until: Moment(last * 1000), ..Shipper::default() };
     store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&record)).await.unwrap();
     let behind = async |target| {
-        let catalog = store.catalog().await.unwrap();
-        catalog.plan(target, None).unwrap().uploaded_beyond(&store, &catalog).await.unwrap()
+        let catalog = store.survey().await.unwrap();
+        match prove_point(&catalog.plan(target, None).unwrap(), Evidence::listed(&catalog)).err()?.cause {
+            Cause::LaterChanges(Gap {
+                extent: Extent::Tail { sign: Sign::Uploaded { index }, .. }, ..
+            }) => Some(index),
+            cause => panic!("{cause:?}"),
+        }
     };
     assert_eq!(behind(Target::Newest).await, None);
     let newest = *store.catalog().await.unwrap().logs(1).last().unwrap();
@@ -519,6 +526,8 @@ async fn a_restore_past_a_damaged_full_backup_is_unverified_if_there_is_a_root_u
         let (mut member, store) = (Member::new(), Store::in_memory());
         if has_root {
             member.enable_auth();
+        } else {
+            (0..3).for_each(|_| member.step(&Step::Empty));
         }
         member.copy();
         put_full(&store, full_name(3, 1), &member.copies[0].2).await;

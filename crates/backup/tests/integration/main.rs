@@ -3,6 +3,7 @@
 mod age;
 mod archive;
 mod chunks;
+mod clocks;
 mod replay;
 mod responses;
 mod store;

@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering::Acquire;
 
 use api::member::Backups;
 use apply::Shared;
+use backup::Moment;
 use backup::chunk::Rules;
-use backup_agent::{Agent, Host, MemberSetup, Settings, Tap};
+use backup::store::ClockReading;
+use backup_agent::{Agent, Clocks, Host, MemberSetup, Settings, Tap};
 use env::{Clock, Disk};
-use peer::Transport;
+use peer::{PeerClock, Transport};
 use telemetry::metrics::Families;
 use tokio::sync::oneshot;
 use types::MemberId;
@@ -48,8 +50,13 @@ impl Shipper {
 
         let is_new = parts.backend.consistent_position().index == 0;
         let recovered_index = if is_new { 0 } else { parts.wal.last_index() };
-        let host =
-            MemberHost { common: common.clone(), shared: parts.shared.clone(), transport, recovered_index };
+        let host = MemberHost {
+            common: common.clone(),
+            clocks: Arc::new(Clocks::new(common.clock.clone())),
+            shared: parts.shared.clone(),
+            transport,
+            recovered_index,
+        };
         Self(Agent::new(settings, member, Arc::new(host)))
     }
 
@@ -78,6 +85,7 @@ impl Shipper {
 
 struct MemberHost {
     common: Common,
+    clocks: Arc<Clocks>,
     shared: Arc<Shared>,
     transport: Transport,
     recovered_index: u64,
@@ -90,6 +98,22 @@ impl Host for MemberHost {
 
     fn clock(&self) -> &Arc<dyn Clock> {
         &self.common.clock
+    }
+
+    fn clocks(&self) -> &Arc<Clocks> {
+        &self.clocks
+    }
+
+    fn peer_clocks(&self) -> Vec<(String, ClockReading)> {
+        let members = Vec::from_iter(
+            self.shared.cluster().members().map(|member| (member.id, member.attributes.name.clone())),
+        );
+        let reading = |(id, name)| {
+            let PeerClock { time, sent, received } = self.transport.clock(id)?;
+            let time = Moment(u64::try_from(time.as_millisecond()).unwrap_or_default());
+            Some((name, ClockReading::of_response(time, sent, received)?))
+        };
+        members.into_iter().filter_map(reading).collect()
     }
 
     fn metrics(&self) -> &Families {

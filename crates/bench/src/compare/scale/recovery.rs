@@ -76,7 +76,7 @@ pub(super) async fn backup(run: &mut Run<'_>, workload: Workload) -> anyhow::Res
     run_tool(&plan, "etcdctl", &["backup", "mark", "end", "--command-timeout=10m"]).await?;
 
     // The mark is uploaded before the entries that it covers.
-    let command = ["backup", "restore", &url, "--to-mark=end"];
+    let command = ["backup", "restore", &url, "--to-mark=end", "--kubernetes=false"];
     while run_tool(&plan, "etcdutl", &[&command[..], &["--dry-run"]].concat()).await.is_err() {
         sleep(Duration::from_secs(1)).await;
     }

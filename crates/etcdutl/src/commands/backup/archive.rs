@@ -1,9 +1,10 @@
 //! An archive as the commands see it: its objects and its timelines.
 
-use backup::Catalog;
-use backup::gap::survey_after_uploads;
+use backup::gap::{Gap, survey_after_uploads};
+use backup::proof::{Cause, Evidence, Proof, Unproven, prove};
 use backup::store::Store;
 use backup::timeline::Timelines;
+use backup::{Catalog, Target};
 
 use super::output::{Reason, Refusal};
 use super::{now, shown};
@@ -21,11 +22,41 @@ impl Archive {
         Self::with_catalog(store, catalog).await
     }
 
-    /// Like [`read`](Self::read), for a command that reports gaps.
+    /// Like [`read`](Self::read), for a command that reports gaps. Anything wrong must show in two listings.
     pub async fn read_after_uploads(store: Store) -> Result<Self, Refusal> {
-        let on_wait = || eprintln!("Waiting up to a minute for the log to reach the newest full backup.");
-        let catalog = survey_after_uploads(&store, now(), on_wait).await?;
-        Self::with_catalog(store, catalog).await
+        let read = async || {
+            let on_wait =
+                || eprintln!("Waiting up to a minute for the log to reach the newest full backup or mark.");
+            Self::with_catalog(store.clone(), survey_after_uploads(&store, now(), on_wait).await?).await
+        };
+
+        let archive = read().await?;
+        let is_sound = archive.require_data().is_ok()
+            && archive.catalog.has_manifest
+            && archive.errors().is_empty()
+            && archive.gaps().is_empty();
+        if is_sound { Ok(archive) } else { read().await }
+    }
+
+    /// Returns the proof of a timeline's latest state, as far as the listing gives one.
+    pub fn prove_latest(&self, timeline: u64) -> Result<Proof, Box<Unproven>> {
+        let plan = self.catalog.plan(Target::Newest, Some(timeline)).expect("the timeline has a full backup");
+        prove(&plan, Evidence::listed(&self.catalog))
+    }
+
+    /// Returns the gaps that neither retention nor a later restore explains.
+    pub fn gaps(&self) -> Vec<Gap> {
+        let mut gaps = self.catalog.unexpected_gaps();
+        for timeline in self.catalog.restorable_lines() {
+            if let Err(unproven) = self.prove_latest(timeline)
+                && let Cause::LaterChanges(gap) = unproven.cause
+                && !gap.is_expected
+                && !gaps.contains(&gap)
+            {
+                gaps.push(gap);
+            }
+        }
+        gaps
     }
 
     pub async fn with_catalog(store: Store, catalog: Catalog) -> Result<Self, Refusal> {
@@ -52,7 +83,12 @@ impl Archive {
 
     /// Returns an error with `text`, followed by a list of the timelines so that the user can choose one.
     pub fn refuse(&self, reason: Reason, text: impl ToString) -> Refusal {
-        let mut text = text.to_string() + "\nThe archive has these timelines (choose one with --timeline):";
+        reason.with(text.to_string() + &self.list_timelines())
+    }
+
+    /// Returns the lines to append to an error, so that the user can choose a timeline.
+    pub fn list_timelines(&self) -> String {
+        let mut text = "\nThe archive has these timelines (choose one with --timeline):".to_owned();
         for timeline in self.catalog.restorable_lines() {
             let runs = self.catalog.runs(timeline);
             if let Some((first, last)) = runs.first().zip(runs.last()) {
@@ -64,7 +100,7 @@ impl Archive {
                 );
             }
         }
-        reason.with(text)
+        text
     }
 
     /// Refuses a timeline that does not exist.

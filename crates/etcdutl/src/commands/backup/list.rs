@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use backup::catalog::{Point, Run};
-use backup::gap::{Gap, missing_tail};
+use backup::gap::Gap;
 use backup::layout::Name;
-use backup::records::{self, Line, Manifest};
+use backup::records::{Line, Manifest};
 use cli::print::table;
 use gotext::json_writer::{Object, array};
 use gotext::size;
@@ -32,7 +32,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     })
 }
 
-async fn list(archive: Archive) -> Result<Report, Refusal> {
+pub(super) async fn list(archive: Archive) -> Result<Report, Refusal> {
     let (store, catalog) = (&archive.store, &archive.catalog);
     if catalog.is_empty() {
         return Err(Reason::NoData.with(format!("{}: there is no archive", store.url())));
@@ -41,25 +41,20 @@ async fn list(archive: Archive) -> Result<Report, Refusal> {
     let mut errors = archive.errors();
     let mut damaged = |name: Name, error| errors.push(format!("{name}: {error}"));
     let mut manifest = None;
-    if catalog.has_manifest {
-        manifest = records::read(&store.get(&Name::Manifest).await?)
-            .map_err(|error| damaged(Name::Manifest, error))
-            .ok();
+    if let Some(found) = store.find_record(&Name::Manifest).await? {
+        manifest = found.map_err(|error| damaged(Name::Manifest, error)).ok();
     }
 
     let mut origin_records = BTreeMap::new();
     for timeline in &catalog.lines {
-        match records::read(&store.get(&Name::Line(*timeline)).await?) {
-            Ok(record) => drop(origin_records.insert(*timeline, record)),
-            Err(error) => damaged(Name::Line(*timeline), error),
+        match store.find_record(&Name::Line(*timeline)).await? {
+            Some(Ok(record)) => drop(origin_records.insert(*timeline, record)),
+            Some(Err(error)) => damaged(Name::Line(*timeline), error),
+            None => {}
         }
     }
 
-    let mut gaps = catalog.unexpected_gaps();
-    for timeline in catalog.restorable_lines() {
-        gaps.extend(missing_tail(store, catalog, timeline).await?);
-    }
-
+    let gaps = archive.gaps();
     let listing = Listing { archive, manifest, origin_records, gaps };
     Ok(Report { text: listing.simple(), json: listing.json(), errors })
 }
@@ -136,6 +131,12 @@ impl Listing {
             let object = object
                 .raw("bytes", self.bytes(timeline))
                 .raw("runs", array(catalog.runs(timeline).iter().map(run)));
+            let complete_until =
+                self.archive.prove_latest(timeline).ok().and_then(|proof| proof.complete_until);
+            let object = match complete_until {
+                Some(time) => object.text("completeUntil", time.to_string()),
+                None => object,
+            };
             object.flag("unaccepted", timelines.check(timeline).is_some()).end()
         };
         let mut object = Object::new();

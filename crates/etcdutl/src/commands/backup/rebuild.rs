@@ -1,5 +1,5 @@
-//! Builds the restored database from a restore plan, and decides whether it is the state that was asked for.
-//! [`super::rebuild_report`] renders the outcome and the rejections.
+//! Builds the restored database from a restore plan, and requires a proof that it is the state that was asked for.
+//! [`super::rebuild_report`] renders the outcome.
 
 use std::collections::HashSet;
 use std::io;
@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use backend::BucketId;
 use backup::layout::Name;
-use backup::observer::{AppliedRevision, Observer, Replayed, UncertainPeriod};
+use backup::observer::{AppliedRevision, Observer, Replayed};
+use backup::proof::{Cause, Evidence, Proof, Unchecked, Unproven, prove};
 use backup::restore::{Event, Restored, restore_observed};
-use backup::{Moment, Plan, Target};
+use backup::{Catalog, Moment, Plan, Target};
 use cli::progress::Progress;
 use env::Disk;
 use types::RecordKey;
 
 use super::output::Refusal;
-use super::target::{Choice, planned_end};
+use super::target::Choice;
 use super::{block_on, rebuild_report};
 use crate::failure::Failure;
 use crate::files;
@@ -30,7 +31,10 @@ pub struct Outcome {
     /// See [`Replayed::earliest_time`].
     pub(super) earliest_time: Option<Moment>,
     pub(super) keys: Keys,
-    pub(super) gaps: Vec<Gap>,
+    /// The gaps of the timeline, and any loss that the flags accept.
+    pub(super) gaps: Vec<String>,
+    /// `None` if the flags accept the lack of one.
+    pub(super) proof: Option<Proof>,
     /// See [`Event::Unverified`].
     pub(super) is_unverified: bool,
     /// An imported archive has no times.
@@ -46,44 +50,31 @@ pub(super) enum Keys {
     },
 }
 
-/// Changes that the restored database may lack.
-pub(super) enum Gap {
-    /// The log objects after this state turned out to be damaged or missing.
-    LostEnd(Restored),
-    /// One of [`Choice::gaps`].
-    Known(String),
-    UncertainTimes(UncertainPeriod),
-}
-
-/// Whether a replay has produced the state that was asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Accepted,
-    Rejected(Rejection),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rejection {
-    DamagedBeforeTarget,
-    EndsBeforeTarget,
-    /// The newest changes are lost, and `--refuse-gaps` is set.
-    LostEnd,
-    /// Changes before the target time may be missing, and `--refuse-gaps` is set.
-    UncertainTimes(UncertainPeriod),
+/// A finished replay.
+struct Built {
+    replayed: Replayed,
+    /// See [`Outcome::plan`].
+    plan: Option<Plan>,
+    /// The number of keys, if the replay has created a revision.
+    live_keys: Option<usize>,
 }
 
 /// Writes the database to `db`.
 pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outcome, Refusal> {
-    let (replayed, plan, live_keys) = replay(choice, disk, db)?;
-    if let Verdict::Rejected(rejection) = judge(&replayed, choice.plan.target, choice.refuses_gaps) {
-        return Err(rebuild_report::refusal(rejection, &replayed.restored));
+    let mut built = replay(choice, choice.archive.catalog.clone(), &choice.plan, disk, db)?;
+    let mut may_pass_mark = may_pass_mark(choice, &built, disk, db)?;
+    if may_pass_mark && let Some((catalog, plan)) = plan_before_mark(choice)? {
+        built = replay(choice, catalog, &plan, disk, db)?;
+        may_pass_mark = false;
     }
 
-    let gaps = gaps(choice, &replayed);
-    gaps.iter().for_each(rebuild_report::warn_gap);
-
-    let passed_mark = passed_mark(choice, plan.as_ref(), disk, db)?;
-    passed_mark.into_iter().for_each(rebuild_report::warn_passed_mark);
+    let Built { replayed, plan, live_keys } = built;
+    let evidence = Evidence { catalog: Some(&choice.archive.catalog), replayed: Some(&replayed) };
+    let (mut proof, gaps) = judge(choice, prove(&choice.plan, evidence))?;
+    if let Some(proof) = proof.as_mut().filter(|_| may_pass_mark) {
+        proof.unchecked.push(Unchecked::OfflineChange);
+    }
+    gaps.iter().for_each(|gap| rebuild_report::warn_gap(gap));
 
     Ok(Outcome {
         restored: replayed.restored,
@@ -91,36 +82,64 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
         earliest_time: replayed.earliest_time,
         keys: Keys::Counted(live_keys.map_or_else(|| count_keys(disk, db), Ok)?),
         gaps,
-        is_unverified: replayed.is_unverified || passed_mark.is_some(),
+        proof,
+        is_unverified: replayed.is_unverified,
         is_imported: choice.is_imported,
     })
 }
 
-/// Returns the time of the target's mark, if the database may hold a later run of `etcdutl auth`. That tool adds no log
-/// entry, so a full backup with its change can have the mark's index. It needs a root user.
-fn passed_mark(
+/// Returns [`Outcome::proof`] and [`Outcome::gaps`], or refuses a restore that the flags do not accept without a proof.
+fn judge(
     choice: &Choice,
-    plan: Option<&Plan>,
-    disk: &Arc<dyn Disk>,
-    db: &Path,
-) -> Result<Option<Moment>, Failure> {
-    let Some((mark, plan)) = choice.mark.as_ref().zip(plan) else { return Ok(None) };
+    proven: Result<Proof, Box<Unproven>>,
+) -> Result<(Option<Proof>, Vec<String>), Refusal> {
+    let mut gaps = Vec::from_iter(choice.gaps.iter().map(ToString::to_string));
+    let unproven = match proven {
+        Ok(proof) => return Ok((Some(proof), gaps)),
+        Err(unproven) if choice.terms.accepts(&unproven, choice.plan.target) => unproven,
+        Err(unproven) => return Err(choice.terms.refuse(&unproven, choice.plan.target)),
+    };
+
+    if unproven.cause != Cause::Unverified && !gaps.contains(&unproven.to_string()) {
+        gaps.push(unproven.to_string());
+    }
+    Ok((None, gaps))
+}
+
+/// Returns whether the database may hold a run of `etcdutl auth` after the target's mark. That tool adds no log entry, so
+/// a full backup with its change can have the mark's index. It needs a root user.
+fn may_pass_mark(choice: &Choice, built: &Built, disk: &Arc<dyn Disk>, db: &Path) -> Result<bool, Failure> {
+    let Some((mark, plan)) = choice.mark.as_ref().zip(built.plan.as_ref()) else { return Ok(false) };
     if plan.full.name.index != mark.index || plan.full.name.time <= mark.time {
-        return Ok(None);
+        return Ok(false);
     }
 
     let tx = files::open_to_read(disk.clone(), db, Duration::ZERO)?.read();
-    let Some(users) = tx.bucket(BucketId::AuthUsers.name())? else { return Ok(None) };
-    Ok(users.get(b"root")?.map(|_| mark.time))
+    let Some(users) = tx.bucket(BucketId::AuthUsers.name())? else { return Ok(false) };
+    Ok(users.get(b"root")?.is_some())
 }
 
-/// Also returns [`Outcome::plan`], and the number of keys if the replay has created a revision.
+/// Plans the restore of the target's mark from a full backup that precedes the mark, if there is such a chain.
+fn plan_before_mark(choice: &Choice) -> Result<Option<(Catalog, Plan)>, Refusal> {
+    let Choice { archive, plan, mark: Some(mark), .. } = choice else { return Ok(None) };
+    let mut catalog = archive.catalog.clone();
+    block_on(async { Ok(archive.store.extend_before(&mut catalog, &plan.full.name).await?) })?;
+
+    let fulls = catalog.fulls(mark.line).iter().map(|full| full.name);
+    let later = fulls.filter(|full| full.index == mark.index && full.time > mark.time);
+    catalog.forget_all(&Vec::from_iter(later.map(Name::Full)));
+
+    let planned = catalog.plan(plan.target, Some(mark.line));
+    Ok(planned.ok().map(|plan| (catalog, plan)))
+}
+
 fn replay(
     choice: &Choice,
+    mut catalog: Catalog,
+    plan: &Plan,
     disk: &Arc<dyn Disk>,
     db: &Path,
-) -> Result<(Replayed, Option<Plan>, Option<usize>), Refusal> {
-    let Choice { archive, plan, .. } = choice;
+) -> Result<Built, Refusal> {
     let total_bytes = plan.full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
     let mut reporter = Reporter {
         progress: Progress::start("restoring", total_bytes),
@@ -129,10 +148,11 @@ fn replay(
         skipped: Vec::new(),
     };
 
-    let mut catalog = archive.catalog.clone();
+    let store = &choice.archive.store;
     let replayed = block_on(async {
-        Ok(restore_observed(&archive.store, &mut catalog, plan.clone(), disk.clone(), db, &mut reporter)
-            .await?)
+        let replayed =
+            restore_observed(store, &mut catalog, plan.clone(), disk.clone(), db, &mut reporter).await;
+        replayed.map_err(|error| choice.terms.refuse_replay(error, plan.line))
     })?;
 
     catalog.forget_all(&reporter.skipped);
@@ -141,7 +161,7 @@ fn replay(
     } else {
         catalog.plan(plan.target, Some(plan.line)).ok()
     };
-    Ok((replayed, used, reporter.live_keys))
+    Ok(Built { replayed, plan: used, live_keys: reporter.live_keys })
 }
 
 /// Shows a restore's progress and warnings, and takes the number of keys from its index.
@@ -178,39 +198,6 @@ impl Observer for Reporter {
     }
 }
 
-/// Without a target, the newest reachable state is accepted, unless gaps are refused.
-fn judge(replayed: &Replayed, target: Target, refuses_gaps: bool) -> Verdict {
-    let Restored { revision, is_short, .. } = replayed.restored;
-    let missed = match target {
-        Target::Newest if is_short && refuses_gaps => Some(Rejection::LostEnd),
-        Target::Newest => None,
-        Target::Revision(wanted) if revision == wanted => None,
-        _ if is_short => Some(Rejection::DamagedBeforeTarget),
-        Target::Revision(_) => Some(Rejection::EndsBeforeTarget),
-        Target::Time(_) | Target::Index(_) => None,
-    };
-
-    let uncertain = replayed.uncertain.filter(|_| refuses_gaps).map(Rejection::UncertainTimes);
-    missed.or(uncertain).map_or(Verdict::Accepted, Verdict::Rejected)
-}
-
-fn gaps(choice: &Choice, replayed: &Replayed) -> Vec<Gap> {
-    let mut gaps = known_gaps(choice);
-    gaps.extend(replayed.uncertain.map(Gap::UncertainTimes));
-
-    // If the replay has reached the end of its plan, another gap already explains why it ends there.
-    let restored = replayed.restored;
-    let is_explained = !gaps.is_empty() && restored.index >= planned_end(&choice.plan).index;
-    if restored.is_short && !is_explained {
-        gaps.insert(0, Gap::LostEnd(restored));
-    }
-    gaps
-}
-
-fn known_gaps(choice: &Choice) -> Vec<Gap> {
-    choice.gaps.iter().cloned().map(Gap::Known).collect()
-}
-
 /// The number of keys that exist at the newest revision.
 fn count_keys(disk: &Arc<dyn Disk>, db: &Path) -> Result<usize, Failure> {
     let tx = files::open_to_read(disk.clone(), db, Duration::ZERO)?.read();
@@ -235,9 +222,11 @@ fn count_keys(disk: &Arc<dyn Disk>, db: &Path) -> Result<usize, Failure> {
 impl Outcome {
     /// Estimates the outcome from object names, without restoring. The estimated point is an upper bound, because the
     /// target may lie inside the last log object.
-    pub fn estimate(choice: &Choice, advice: &'static str) -> Self {
+    pub fn estimate(choice: &Choice, advice: &'static str) -> Result<Self, Refusal> {
         let plan = &choice.plan;
-        let end = planned_end(plan);
+        let (proof, gaps) = judge(choice, prove(plan, Evidence::listed(&choice.archive.catalog)))?;
+
+        let end = plan.end();
         let revision =
             plan.logs.iter().rev().find_map(|log| log.name.revision).unwrap_or(plan.full.name.revision);
 
@@ -250,57 +239,15 @@ impl Outcome {
             Target::Index(index) => restored.index = index,
         }
 
-        Self {
+        Ok(Self {
             restored,
             plan: Some(plan.clone()),
             earliest_time: None,
             keys: Keys::Uncounted { advice },
-            gaps: known_gaps(choice),
+            gaps,
+            proof,
             is_unverified: false,
             is_imported: choice.is_imported,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Rejection::{DamagedBeforeTarget, EndsBeforeTarget, LostEnd, UncertainTimes};
-    use super::Verdict::{Accepted, Rejected};
-    use super::*;
-
-    #[test]
-    fn every_combination_of_target_damage_and_refused_gaps_has_its_verdict() {
-        const DAMAGED: Verdict = Rejected(DamagedBeforeTarget);
-        const ENDS: Verdict = Rejected(EndsBeforeTarget);
-        let period = UncertainPeriod { earliest: Moment(1), latest: Moment(2), revision: 6 };
-
-        // The replay reaches revision 7. The columns: complete, short, and both again with --refuse-gaps.
-        let table = [
-            (Target::Newest, [Accepted, Accepted, Accepted, Rejected(LostEnd)]),
-            (Target::Revision(7), [Accepted; 4]),
-            (Target::Revision(8), [ENDS, DAMAGED, ENDS, DAMAGED]),
-            (Target::Time(Moment(3)), [Accepted, DAMAGED, Accepted, DAMAGED]),
-            (Target::Index(9), [Accepted, DAMAGED, Accepted, DAMAGED]),
-        ];
-
-        for (target, row) in table {
-            for (column, expected) in row.into_iter().enumerate() {
-                let is_short = column % 2 == 1;
-                let refuses_gaps = column >= 2;
-                let restored = Restored { line: 1, index: 9, revision: 7, time: Moment(3), is_short };
-                let check = |uncertain| {
-                    judge(
-                        &Replayed { restored, is_unverified: false, uncertain, earliest_time: None },
-                        target,
-                        refuses_gaps,
-                    )
-                };
-                assert_eq!(check(None), expected, "{target:?}, column {column}");
-
-                let is_refused = refuses_gaps && expected == Accepted;
-                let expected = if is_refused { Rejected(UncertainTimes(period)) } else { expected };
-                assert_eq!(check(Some(period)), expected, "{target:?}, column {column}, uncertain times");
-            }
-        }
+        })
     }
 }

@@ -1,15 +1,14 @@
-//! Renders what [`super::rebuild`] has found: the one-line summary, the reasons for a rejection, and the warnings.
+//! Renders what [`super::rebuild`] has found: what the proof covers, the one-line summary, and the warnings.
 
-use std::fmt;
+use std::time::Duration;
 
-use backup::Moment;
 use backup::layout::Name;
 use backup::restore::{Damage, Restored};
 use gotext::json_writer::Object;
 
-use super::output::{Reason, Refusal, Report, texts};
-use super::point;
-use super::rebuild::{Gap, Keys, Outcome, Rejection};
+use super::now;
+use super::output::{Report, texts};
+use super::rebuild::{Keys, Outcome};
 use crate::log;
 
 /// The maximum number of gaps that the summary line lists.
@@ -17,7 +16,24 @@ const NAMED_GAPS: usize = 3;
 
 impl Outcome {
     pub fn report(&self, is_dry_run: bool) -> Report {
-        Report { text: self.summary(is_dry_run), json: self.json(is_dry_run), errors: Vec::new() }
+        Report {
+            text: self.coverage() + &self.summary(is_dry_run),
+            json: self.json(is_dry_run),
+            errors: Vec::new(),
+        }
+    }
+
+    /// These lines precede the summary, because that is the same for all members of a cluster.
+    fn coverage(&self) -> String {
+        let Some(proof) = &self.proof else { return String::new() };
+        let complete = proof.complete_until.map(|until| {
+            let age = Duration::from_secs(now().0.saturating_sub(until.0) / 1000);
+            let age = jiff::SignedDuration::try_from(age).unwrap_or(jiff::SignedDuration::MAX);
+            format!("The archive is complete up to {until} (UTC), which was {age:#} ago.\n")
+        });
+
+        let unchecked = proof.unchecked.iter().map(|unchecked| format!("Not checked: {unchecked}.\n"));
+        complete.into_iter().chain(unchecked).collect()
     }
 
     fn summary(&self, is_dry_run: bool) -> String {
@@ -56,12 +72,17 @@ impl Outcome {
         if let Keys::Counted(keys) = self.keys {
             json = json.raw("keys", keys);
         }
+        if let Some(proof) = &self.proof {
+            if let Some(until) = proof.complete_until {
+                json = json.text("completeUntil", until.to_string());
+            }
+            json = json.raw("unchecked", texts(&proof.unchecked));
+        }
         json.flag("unverified", self.is_unverified).raw("gaps", texts(&self.gaps))
     }
 }
 
-fn list_gaps(gaps: &[Gap]) -> String {
-    let gaps: Vec<String> = gaps.iter().map(Gap::to_string).collect();
+fn list_gaps(gaps: &[String]) -> String {
     match gaps.len() {
         0 => "no gaps".to_owned(),
         1..=NAMED_GAPS => format!("GAP: {}", gaps.join("; GAP: ")),
@@ -73,70 +94,22 @@ fn list_gaps(gaps: &[Gap]) -> String {
     }
 }
 
-impl fmt::Display for Gap {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::LostEnd(restored) => write!(
-                formatter,
-                "the changes after {} are lost, because log objects are damaged or missing",
-                point_of(restored)
-            ),
-            Self::Known(text) => formatter.write_str(text),
-            Self::UncertainTimes(period) => write!(formatter, "{period}"),
-        }
-    }
+pub(super) fn warn_gap(gap: &str) {
+    log::warn("the archive has a gap", &[("gap", gap.into())]);
 }
 
-/// Returns the error for a replay that ended at `restored`.
-pub(super) fn refusal(rejection: Rejection, restored: &Restored) -> Refusal {
-    let Restored { line: timeline, revision, .. } = restored;
-    let reached = point_of(restored);
-    let advice =
-        format!("The last restorable point is {reached}: to restore it, pass --to-revision={revision}");
-
-    match rejection {
-        Rejection::DamagedBeforeTarget => {
-            Reason::Damaged.with(format!("log entries before the target are damaged or missing. {advice}"))
-        }
-        Rejection::EndsBeforeTarget => {
-            Reason::TooNew.with(format!("the archive ends before the target. {advice}"))
-        }
-        Rejection::LostEnd => Reason::Gap.with(format!(
-            "the changes after {reached} are lost, because objects are damaged or missing. To restore the data up \
-             to that point anyway, pass --timeline={timeline} and --to-revision={revision}"
-        )),
-        Rejection::UncertainTimes(period) => Reason::Gap.with(period),
-    }
-}
-
-pub(super) fn warn_gap(gap: &Gap) {
-    log::warn("the archive has a gap", &[("gap", gap.to_string().into())]);
-}
-
-pub fn warn_damaged(object: &Name, damage: &Damage) {
+pub(super) fn warn_damaged(object: &Name, damage: &Damage) {
     log::warn(
         "skipping a damaged or missing object",
         &[("object", object.to_string().into()), ("error", damage.to_string().into())],
     );
 }
 
-pub fn warn_unverified(index: u64) {
+pub(super) fn warn_unverified(index: u64) {
     log::warn(
         "THE RESULT IS NOT VERIFIED: it may lack writes and changes to users if etcdutl auth was run since the full \
          backup. In that case, restore a point before that change or after the next full backup. In an imported \
          archive, the entries after the newer snapshot are never verified",
         &[("index", index.into())],
     );
-}
-
-pub(super) fn warn_passed_mark(time: Moment) {
-    log::warn(
-        "THE RESULT IS NOT VERIFIED: the full backup was taken after the mark. If etcdutl auth was run in between, the \
-         result includes that change. In that case, restore the mark's time with --to-time",
-        &[("time", time.to_string().into())],
-    );
-}
-
-fn point_of(restored: &Restored) -> String {
-    point(Some(restored.revision), restored.index, restored.time)
 }

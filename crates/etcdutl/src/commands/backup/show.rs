@@ -2,7 +2,7 @@
 
 use backup::Catalog;
 use backup::layout::{MarkName, Name};
-use backup::records::{self, Mark};
+use backup::records::Mark;
 use cli::print::table;
 use gotext::json_writer::{Object, array};
 use gotext::size;
@@ -21,10 +21,10 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
             let archive = Archive::read(open(&invocation.arg_text(0))?).await?;
             let (catalog, mut errors, mut marks) = (&archive.catalog, archive.errors(), Vec::new());
             for name in &catalog.marks {
-                let object = Name::Mark(name.clone());
-                match records::read::<Mark>(&archive.store.get(&object).await?) {
-                    Ok(mark) => marks.push((name.clone(), mark)),
-                    Err(error) => errors.push(format!("{object}: {error}")),
+                match archive.store.find_mark(name).await? {
+                    Some(Ok(mark)) => marks.push((name.clone(), mark)),
+                    Some(Err(error)) => errors.push(format!("{}: {error}", Name::Mark(name.clone()))),
+                    None => {}
                 }
             }
             Ok(Report { text: simple(catalog, &marks), json: json(catalog, &marks), errors })

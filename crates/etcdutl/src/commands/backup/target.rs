@@ -1,41 +1,39 @@
-//! Turns the flags of a restore into a plan: the target, the timeline, and the known gaps.
+//! Turns the flags of a restore into a plan: the target, the timeline, and the known gaps. It refuses a target that the
+//! listing alone shows to be unproven.
 
 use std::time::{Duration, Instant};
 
-use backup::catalog::Point;
-use backup::claim;
-use backup::gap::{Extent, Gap, missing_tail};
-use backup::layout::{MarkName, Name};
+use backup::gap::{Extent, Gap, Sign};
+use backup::layout::MarkName;
+use backup::proof::{Cause, Evidence, Unproven, prove};
 use backup::records::{self, Mark};
 use backup::store::Store;
 use backup::timeline::ChoiceError;
-use backup::{Moment, Plan, Target};
+use backup::{Moment, Plan, Target, claim};
 use cli::Flags;
 
 use super::archive::Archive;
 use super::output::{Reason, Refusal};
-use super::{named_timeline, now, shown};
+use super::refusal::{Terms, command_without_point};
+use super::{named_timeline, now};
+use crate::commands::Invocation;
 use crate::failure::Failure;
 use crate::log;
 
 /// How far `--to-time` may lie in the future, in milliseconds. The user may have read the time from a clock that is
 /// ahead of this machine's.
 const CLOCK_TOLERANCE: u64 = 60_000;
-/// How far `--to-time` may be after the end of the archive, in milliseconds: the default backup interval plus two seconds. A
-/// healthy backup can be that far behind when its cluster is lost.
-const END_TOLERANCE: u64 = 3000;
-/// The longest time that a restore waits for the archive to reach `--to-time`, while a member is active but the
-/// archive's end time does not advance.
+/// The longest time that a restore waits for the archive to reach its target, while a member is active but the
+/// archive does not grow.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(300);
-/// The environment variable that sets the default of `--refuse-gaps`. Older releases ignore the variable but would
-/// reject the flag, so callers can set the variable for any release.
+/// The environment variable that sets the default of `--refuse-gaps`.
 const REFUSE_GAPS: &str = "ETCDUTL_REFUSE_GAPS";
 
 /// The restore target as given by the flags.
 pub struct Wanted {
     point: WantedPoint,
     timeline: Option<u64>,
-    refuses_gaps: bool,
+    terms: Terms,
     /// `--kubernetes` needs the highest revision of all timelines.
     needs_all_ends: bool,
 }
@@ -49,136 +47,82 @@ enum WantedPoint {
 pub struct Choice {
     pub archive: Archive,
     pub plan: Plan,
-    /// Whether the archive is known to have every change up to the time given with `--to-time`.
-    pub is_complete: bool,
     /// The gaps that are known before any log object is read.
-    pub gaps: Vec<String>,
-    /// Whether changes after the last restorable point are known to be lost.
-    pub has_lost_end: bool,
-    /// Whether `--refuse-gaps` is set.
-    pub refuses_gaps: bool,
+    pub gaps: Vec<Gap>,
+    pub terms: Terms,
     /// An imported archive has no times.
     pub is_imported: bool,
     /// The mark, if the target is one.
     pub mark: Option<Mark>,
 }
 
-/// Describes where an archive ends, if it ends before the time given with `--to-time`.
-#[derive(Clone, Copy)]
-struct EarlyEnd {
-    /// Every change up to this time can be restored.
-    time: Moment,
-    /// Whether later changes are known to have been made.
-    has_lost_changes: bool,
-}
-
-impl EarlyEnd {
-    /// Returns whether it is worth waiting longer for the archive's end time to advance. `previous` is the end time
-    /// before the last wait, and `is_shipped` is whether a member was uploading during that wait.
-    fn may_advance(self, previous: Option<Moment>, is_shipped: bool, waited: Duration) -> bool {
-        previous < Some(self.time) || (is_shipped && !self.has_lost_changes && waited < CONFIRMATION_TIMEOUT)
-    }
-}
-
 impl Choice {
-    /// Returns where the archive ends if it may not reach `--to-time`. Returns `None` if the target is not a time, or
-    /// if the archive is known to reach that time.
-    async fn early_end(&self) -> Result<Option<EarlyEnd>, Refusal> {
-        let (store, catalog, plan) = (&self.archive.store, &self.archive.catalog, &self.plan);
-        if !matches!(plan.target, Target::Time(_)) {
-            return Ok(None);
-        }
-        let time = planned_end(plan).time;
-        if plan.uploaded_beyond(store, catalog).await?.is_some() {
-            return Ok(Some(EarlyEnd { time, has_lost_changes: true }));
-        }
-        let time =
-            claim::stored_until(store, catalog, plan.line).await?.map_or(time, |until| until.max(time));
-        Ok((!self.is_complete).then_some(EarlyEnd { time, has_lost_changes: false }))
+    /// Returns why the listing does not prove the plan, if it does not.
+    pub fn unproven(&self) -> Option<Box<Unproven>> {
+        prove(&self.plan, Evidence::listed(&self.archive.catalog)).err()
     }
 
-    /// With `--refuse-gaps`, refuses to restore the newest state if later changes are known to be lost.
-    fn check_lost_end(&self) -> Result<(), Refusal> {
-        if !(self.refuses_gaps && self.has_lost_end && self.plan.target == Target::Newest) {
-            return Ok(());
+    /// Returns how far the archive has come, if a running member may yet upload what the proof lacks.
+    fn awaited_progress(&self) -> Option<(u64, Moment)> {
+        let unproven = self.unproven()?;
+        match unproven.cause {
+            Cause::EndsBeforeTime { until, .. } => Some((unproven.reached.index, until)),
+            Cause::LaterChanges(Gap { extent: Extent::Tail { sign: Sign::Mark { .. }, .. }, .. }) => {
+                Some((unproven.reached.index, unproven.reached.time))
+            }
+            _ => None,
         }
-        let end = planned_end(&self.plan);
-        let flag = match end.revision {
-            Some(revision) => format!("--to-revision={revision}"),
-            None => "--refuse-gaps=false".to_owned(),
-        };
-        Err(Reason::Gap.with(format!(
-            "the changes after {} are lost, because objects are damaged or missing. To restore the data up to that \
-             point anyway, pass --timeline={} and {flag}",
-            shown(&end),
-            self.plan.line
-        )))
     }
 
-    /// Refuses to restore a state that may be older than the time that was asked for.
-    fn check_end(&self, end: EarlyEnd) -> Result<(), Refusal> {
-        let Target::Time(wanted) = self.plan.target else { return Ok(()) };
-        if !self.refuses_gaps && !end.has_lost_changes && wanted.0 <= end.time.0.saturating_add(END_TOLERANCE)
-        {
-            return Ok(());
+    /// Refuses an unproven plan, unless only a replay can judge it or find the revision to offer instead.
+    fn check(&self) -> Result<(), Refusal> {
+        match self.unproven().filter(|unproven| unproven.nearest_revision().is_some()) {
+            Some(unproven) if !self.terms.accepts(&unproven, self.plan.target) => {
+                Err(self.terms.refuse(&unproven, self.plan.target))
+            }
+            Some(_) | None => Ok(()),
         }
-        let timeline = self.plan.line;
-        let time = end.time;
-        let (reason, state) = match end.has_lost_changes {
-            true => (Reason::Gap, "are"),
-            false => (Reason::TooNew, "may be"),
-        };
-        let flag = match planned_end(&self.plan).revision {
-            Some(revision) => format!("--to-revision={revision}"),
-            None => "no --to-time".to_owned(),
-        };
-        Err(reason.with(format!(
-            "timeline {timeline} ends at {time}, so changes between then and --to-time {wanted} {state} missing. To restore the last \
-             archived state anyway, pass --timeline={timeline} and {flag}"
-        )))
     }
-}
-
-/// The end of the last object that a plan reads.
-pub fn planned_end(plan: &Plan) -> Point {
-    plan.logs.last().map_or(plan.full.name.point(), |log| log.name.point())
 }
 
 impl Wanted {
-    pub fn from_flags(flags: &Flags) -> Result<Self, Failure> {
-        let refuses_gaps = match flags.is_given("refuse-gaps") {
-            true => flags.bool("refuse-gaps"),
-            false => match std::env::var(REFUSE_GAPS).unwrap_or_default().trim() {
-                "" => false,
+    /// `needs_all_ends` says whether the restore derives a revision bump from the archive.
+    pub fn new(invocation: &Invocation, needs_all_ends: bool) -> Result<Self, Failure> {
+        let flags = &invocation.flags;
+        let refuses_gaps = match flags.given_bool("refuse-gaps") {
+            Some(given) => given,
+            None => match std::env::var(REFUSE_GAPS).unwrap_or_default().trim() {
+                "" => true,
                 value => gotext::parse_bool(value).ok_or_else(|| {
                     Failure::arguments(format!("{REFUSE_GAPS} must be true or false, not {value:?}"))
                 })?,
             },
         };
-        Ok(Self {
-            point: WantedPoint::from_flags(flags)?,
-            timeline: named_timeline(flags)?,
-            refuses_gaps,
-            needs_all_ends: flags.bool("kubernetes"),
-        })
+
+        let timeline = named_timeline(flags)?;
+        let command = command_without_point(invocation);
+        let terms = Terms { refuses_gaps, has_named_timeline: timeline.is_some(), command };
+        Ok(Self { point: WantedPoint::from_flags(flags)?, timeline, terms, needs_all_ends })
     }
 
-    /// Plans the restore. If the archive ends before `--to-time`, this waits as long as a running member may still
-    /// extend the archive. The wait is needed because an idle cluster confirms that nothing has changed only every 30
-    /// seconds, or less often with a long backup interval.
+    /// Plans the restore. If the archive ends before `--to-time`, or before its newest mark, this waits as long as a
+    /// running member may still extend it. An idle cluster confirms that nothing has changed only every 30 seconds.
     pub async fn choose(&self, store: Store) -> Result<Choice, Refusal> {
-        let (started, mut previous_end, mut is_shipped) = (Instant::now(), None, false);
-        let choice = loop {
+        let (started, mut previous, mut is_shipped) = (Instant::now(), None, false);
+        let mut choice = loop {
             let choice = self.choose_now(store.clone()).await?;
-            let Some(end) = choice.early_end().await? else { break choice };
-            if !end.may_advance(previous_end.replace(end.time), is_shipped, started.elapsed()) {
-                choice.check_end(end)?;
+            let Some(progress) = choice.awaited_progress() else { break choice };
+
+            let has_grown = previous.replace(progress) < Some(progress);
+            if !has_grown && (!is_shipped || started.elapsed() >= CONFIRMATION_TIMEOUT) {
                 break choice;
             }
             let timeline = choice.plan.line;
             is_shipped = claim::is_any_shipped(&store, &choice.archive.catalog, timeline..=timeline).await?;
         };
-        choice.check_lost_end()?;
+
+        choice.archive.catalog.has_stopped_growing = true;
+        choice.check()?;
         if let Some(unaccepted) = choice.archive.timelines.check(choice.plan.line) {
             log::warn(
                 "restoring a timeline that is not accepted",
@@ -188,35 +132,35 @@ impl Wanted {
         Ok(choice)
     }
 
-    /// Lists a large archive only around the target, unless that leaves any doubt.
+    /// Lists a large archive only around the target. If that leaves any doubt, or shows any loss, it lists the whole archive,
+    /// so that no refusal rests on a single reply.
     async fn choose_now(&self, store: Store) -> Result<Choice, Refusal> {
         let (target, timeline) = match &self.point {
             WantedPoint::Target(target) => (*target, self.timeline),
-            WantedPoint::Mark(name) => {
-                let record = store.find_object(&Name::Mark(name.clone())).await?.unwrap_or_default();
-                records::read(&record)
-                    .map_or((Target::Newest, None), |mark: Mark| (Target::Index(mark.index), Some(mark.line)))
-            }
+            WantedPoint::Mark(name) => match store.find_mark(name).await? {
+                Some(Ok(mark)) => (Target::Index(mark.index), Some(mark.line)),
+                Some(Err(_)) | None => (Target::Newest, None),
+            },
         };
         let catalog = store.survey_for(target, timeline).await?;
-        let is_whole = !catalog.is_abridged();
         let has_ends =
             !self.needs_all_ends || catalog.restorable_lines().all(|timeline| catalog.lists_end_of(timeline));
 
-        let chosen = self.choose_in(Archive::with_catalog(store.clone(), catalog).await?).await;
         let is_certain = |choice: &Choice| {
+            let catalog = &choice.archive.catalog;
             has_ends
-                && !choice.has_lost_end
-                && choice.archive.catalog.unexpected_gaps().is_empty()
-                && choice.archive.catalog.lists_logs_after(&choice.plan.full.name)
+                && catalog.lists_logs_after(&choice.plan.full.name)
+                && (choice.unproven().is_none() || choice.awaited_progress().is_some())
+                && catalog.unexpected_gaps().is_empty()
         };
-        if is_whole || chosen.as_ref().is_ok_and(is_certain) {
-            return chosen;
+        match self.choose_in(Archive::with_catalog(store.clone(), catalog).await?).await {
+            Ok(choice) if is_certain(&choice) => Ok(choice),
+            Err(refusal) if refusal.reason == Reason::Unreadable => Err(refusal),
+            Ok(_) | Err(_) => self.choose_in(Archive::read(store).await?).await,
         }
-        self.choose_in(Archive::read(store).await?).await
     }
 
-    async fn choose_in(&self, archive: Archive) -> Result<Choice, Refusal> {
+    async fn choose_in(&self, mut archive: Archive) -> Result<Choice, Refusal> {
         archive.require_data()?;
         self.timeline.map_or(Ok(()), |timeline| archive.require_timeline(timeline))?;
         let (target, timeline, mark) = match &self.point {
@@ -226,51 +170,42 @@ impl Wanted {
                 (Target::Index(mark.index), Some(mark.line), Some(mark))
             }
         };
+        if target == Target::Newest {
+            archive.store.read_further_signs(&mut archive.catalog).await?;
+        }
+
         let is_imported = records::is_imported(&archive.store, &archive.catalog).await?;
         if is_imported && matches!(target, Target::Time(_)) {
             return Err(Reason::InvalidArgument
                 .with("an imported archive has no times: pass --to-revision instead of --to-time"));
         }
-
         check_past(&archive, target)?;
-        let plan = plan(&archive, target, timeline)?;
-        let is_complete = plan.is_complete(&archive.store, &archive.catalog).await?;
-        let gaps = find_gaps(&archive, &plan).await?;
-        let has_lost_end = gaps.iter().any(|gap| match gap.extent {
-            Extent::Between { .. } => false,
-            Extent::Unreachable { .. } | Extent::Tail { .. } => true,
-            Extent::NoFullBackup { .. } => self.timeline.is_none() && gap.line > plan.line,
-        });
-        let mut gaps: Vec<String> = gaps.iter().map(ToString::to_string).collect();
-        if !is_complete {
-            let last = planned_end(&plan).time;
-            gaps.push(format!(
-                "the archive ends at {last}, so changes between then and --to-time may be missing"
-            ));
-        }
-        Ok(Choice {
-            archive,
-            plan,
-            is_complete,
-            gaps,
-            has_lost_end,
-            refuses_gaps: self.refuses_gaps,
-            is_imported,
-            mark,
-        })
+
+        let planned = match timeline {
+            Some(_) => archive.catalog.plan(target, timeline).map_err(ChoiceError::Plan),
+            None => archive.timelines.plan(&archive.catalog, target),
+        };
+        let plan = match planned {
+            Ok(plan) => plan,
+            Err(ChoiceError::Unrestorable { older, .. }) if !self.terms.refuses_gaps => *older,
+            Err(error) => return Err(self.terms.refuse_choice(&archive, &error, timeline)),
+        };
+
+        let gaps = find_gaps(&archive, &plan);
+        Ok(Choice { archive, plan, gaps, terms: self.terms.clone(), is_imported, mark })
     }
 
     async fn find_mark(&self, archive: &Archive, name: &MarkName) -> Result<Mark, Refusal> {
         let store = &archive.store;
-        if !archive.catalog.marks.contains(name) {
+        let Some(mark) = store.find_mark(name).await? else {
             let text = format!(
                 "{}: there is no mark {name}: `etcdutl backup show` lists the existing marks",
                 store.url()
             );
             return Err(Reason::NoSuchMark.with(text));
-        }
-        let mark = records::read(&store.get(&Name::Mark(name.clone())).await?);
-        let mark: Mark = mark.map_err(|error| Reason::Damaged.with(format!("mark {name}: {error}")))?;
+        };
+
+        let mark = mark.map_err(|error| Reason::Damaged.with(format!("mark {name}: {error}")))?;
         let context = format!("mark {name} is on timeline {}", mark.line);
         match (self.timeline, archive.timelines.check(mark.line)) {
             (Some(timeline), _) if timeline != mark.line => {
@@ -343,22 +278,7 @@ fn check_past(archive: &Archive, target: Target) -> Result<(), Refusal> {
     )))
 }
 
-fn plan(archive: &Archive, target: Target, timeline: Option<u64>) -> Result<Plan, Refusal> {
-    let planned = match timeline {
-        Some(_) => archive.catalog.plan(target, timeline).map_err(ChoiceError::Plan),
-        None => archive.timelines.plan(&archive.catalog, target),
-    };
-    planned.map_err(|error| match error {
-        ChoiceError::Unaccepted(_) => archive.refuse(Reason::UnacceptedTimeline, error),
-        ChoiceError::Plan(error) if archive.catalog.restorable_lines().count() > 1 => {
-            archive.refuse(Reason::of_plan(&error), error)
-        }
-        ChoiceError::Plan(error) => Reason::of_plan(&error).with(error),
-    })
-}
-
-async fn find_gaps(archive: &Archive, plan: &Plan) -> Result<Vec<Gap>, Refusal> {
-    let (store, catalog) = (&archive.store, &archive.catalog);
+fn find_gaps(Archive { catalog, .. }: &Archive, plan: &Plan) -> Vec<Gap> {
     let mut gaps = catalog.gaps(plan.line);
     // Leave out the gaps that retention explains. The exception is a gap that no full backup follows: it makes the
     // timeline's last changes unrestorable, so it is always reported.
@@ -368,12 +288,14 @@ async fn find_gaps(archive: &Archive, plan: &Plan) -> Result<Vec<Gap>, Refusal> 
     gaps.extend(
         catalog.unexpected_gaps().into_iter().filter(|gap| matches!(gap.extent, Extent::NoFullBackup { .. })),
     );
-    gaps.extend(missing_tail(store, catalog, plan.line).await?);
-    Ok(gaps)
+    gaps.extend(catalog.missing_tail(plan.line));
+    gaps
 }
 
 #[cfg(test)]
 mod tests {
+    use backup::layout::Name;
+
     use super::super::block_on;
     use super::*;
 
@@ -389,30 +311,21 @@ mod tests {
                 ] {
                     store.put(&Name::parse(path).unwrap(), "unread".into()).await.unwrap();
                 }
-                Wanted {
-                    point: WantedPoint::Target(target),
-                    timeline: Some(1),
-                    refuses_gaps,
-                    needs_all_ends: false,
-                }
-                .choose(store)
-                .await
+
+                let terms = Terms { refuses_gaps, has_named_timeline: true, command: "restore".to_owned() };
+                Wanted { point: WantedPoint::Target(target), timeline: Some(1), terms, needs_all_ends: false }
+                    .choose(store)
+                    .await
             });
-            chosen.err().map(|refusal| refusal.reason)
+            chosen.err().map(|refusal| (refusal.reason, refusal.failure.text.unwrap()))
         };
-        assert_eq!(refusal(Target::Newest, true), Some(Reason::Gap));
+
+        let (reason, text) = refusal(Target::Newest, true).unwrap();
+        assert!(
+            reason == Reason::Gap && text.ends_with("\n  restore --timeline=1 --to-revision=8"),
+            "{text}"
+        );
         assert_eq!(refusal(Target::Newest, false), None);
         assert_eq!(refusal(Target::Revision(8), true), None);
-    }
-
-    #[test]
-    fn the_wait_continues_while_a_member_is_active() {
-        let end = EarlyEnd { time: Moment(5), has_lost_changes: false };
-        assert!(end.may_advance(None, false, Duration::ZERO));
-        assert!(end.may_advance(Some(end.time), true, Duration::ZERO));
-        assert!(!end.may_advance(Some(end.time), false, Duration::ZERO));
-        assert!(!end.may_advance(Some(end.time), true, CONFIRMATION_TIMEOUT));
-        let lost = EarlyEnd { has_lost_changes: true, ..end };
-        assert!(!lost.may_advance(Some(end.time), true, Duration::ZERO));
     }
 }

@@ -1,6 +1,6 @@
 //! `backup verify`: checks an archive by restoring it. [`super::verify_report`] renders the verdict.
 
-use backup::gap::{Gap, missing_tail};
+use backup::gap::Gap;
 use backup::layout::{FullName, Name};
 use backup::restore::{Event, Restored};
 use backup::timeline::Unaccepted;
@@ -9,7 +9,7 @@ use scratch::Scratch;
 
 use super::archive::Archive;
 use super::output::{self, Refusal};
-use super::{block_on, open_with_key, rebuild_report, verify_report};
+use super::{block_on, open_with_key, verify_report};
 use crate::commands::Invocation;
 use crate::failure::Failure;
 use crate::files;
@@ -19,8 +19,6 @@ pub(super) struct Verdict {
     /// The ranges without gaps that were restored.
     pub runs: Vec<Verification>,
     pub faults: Vec<Fault>,
-    /// See [`Event::Unverified`]. This is a doubt, not a fault.
-    pub is_unverified: bool,
 }
 
 impl Verdict {
@@ -42,8 +40,10 @@ pub(super) enum Fault {
     /// The log entries after this state are damaged or missing.
     ShortLog(Restored),
     Gap(Gap),
-    /// The manifest or the record of a timeline is missing.
-    MissingRecord(Name),
+    /// The replay up to this state is [not verified](Verification::is_unverified).
+    Unverified(Restored),
+    /// A timeline's record is not required: where it matters, its absence makes the timeline unaccepted.
+    MissingManifest,
     UnacceptedTimeline(Unaccepted),
 }
 
@@ -62,37 +62,28 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 }
 
 /// Restores every timeline. An error means that there is no verdict.
-async fn verify_archive(archive: &Archive, scratch: &Scratch) -> Result<Verdict, Refusal> {
+pub(super) async fn verify_archive(archive: &Archive, scratch: &Scratch) -> Result<Verdict, Refusal> {
     archive.require_data()?;
     let Archive { store, catalog, timelines } = archive;
 
     let mut faults = Vec::new();
-    let mut is_unverified = false;
-    let mut notify = |event: Event<'_>| match event {
-        Event::Damaged { object, error } => {
+    let mut notify = |event: Event<'_>| {
+        if let Event::Damaged { object, error } = event {
             faults.push(Fault::DamagedObject { object: object.clone(), cause: error.to_string() });
         }
-        Event::Unverified { index } => {
-            is_unverified = true;
-            rebuild_report::warn_unverified(index);
-        }
-        Event::Copied { .. } | Event::Applied { .. } => {}
     };
 
     let mut runs = Vec::new();
-    let mut gaps = catalog.unexpected_gaps();
     for timeline in catalog.restorable_lines() {
-        gaps.extend(missing_tail(store, catalog, timeline).await?);
-
         let mut catalog = catalog.clone();
         runs.extend(verify(store, &mut catalog, timeline, &scratch.disk, &scratch.dir, &mut notify).await?);
     }
 
     faults.extend(faults_of_runs(&runs));
-    faults.extend(gaps.into_iter().map(Fault::Gap));
-    faults.extend(missing_records(archive).map(Fault::MissingRecord));
+    faults.extend(archive.gaps().into_iter().map(Fault::Gap));
+    faults.extend((!catalog.has_manifest).then_some(Fault::MissingManifest));
     faults.extend(timelines.unaccepted().map(Fault::UnacceptedTimeline));
-    Ok(Verdict { runs, faults, is_unverified })
+    Ok(Verdict { runs, faults })
 }
 
 fn faults_of_runs(runs: &[Verification]) -> Vec<Fault> {
@@ -106,14 +97,11 @@ fn faults_of_runs(runs: &[Verification]) -> Vec<Fault> {
         if run.to.is_short {
             faults.push(Fault::ShortLog(run.to));
         }
+        if run.is_unverified {
+            faults.push(Fault::Unverified(run.to));
+        }
     }
     faults
-}
-
-fn missing_records(Archive { catalog, .. }: &Archive) -> impl Iterator<Item = Name> {
-    let timelines = catalog.restorable_lines().filter(|timeline| !catalog.lines.contains(timeline));
-    let manifest = (!catalog.has_manifest).then_some(Name::Manifest);
-    timelines.map(Name::Line).chain(manifest)
 }
 
 #[cfg(test)]
@@ -128,7 +116,9 @@ mod tests {
         let later = FullName { index: 8, ..from };
         let complete = Restored { line: 1, index: 9, revision: 7, time: Moment(1), is_short: false };
         let short = Restored { is_short: true, ..complete };
-        let check = |to, different| faults_of_runs(&[Verification { from, to, equal: 1, different }]);
+        let check = |to, different| {
+            faults_of_runs(&[Verification { from, to, equal: 1, different, is_unverified: false }])
+        };
 
         assert_eq!(check(complete, vec![]), []);
         assert_eq!(check(complete, vec![later]), [Fault::DifferentFullBackup(later)]);

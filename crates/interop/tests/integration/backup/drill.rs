@@ -229,7 +229,12 @@ fn check_point(place: &Place, note: &Note) -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-backup-").tempdir()?;
     let mut member = Member::prepare(&subject_as("3.7"), &[], dir.path())?;
     let initial = format!("m1=http://{}", member.peer_authority());
-    place.restore(&member, "m1", &initial, &["--line", "1", "--to-revision", &note.revision.to_string()])?;
+    place.restore(
+        &member,
+        "m1",
+        &initial,
+        &["--inspect", "--line", "1", "--to-revision", &note.revision.to_string()],
+    )?;
     member.run()?;
     let found = block_on(Facts::collect(&member.authority()))?;
     ensure!((found.revision, found.hash) == (note.revision, note.hash), "{} {}", found.revision, found.hash);
@@ -272,10 +277,9 @@ fn members_are_equal_whatever_the_old_ones_do() -> anyhow::Result<()> {
         };
         Cluster::start_from(&[&program; 3], &[], |_, _| Ok(()), fill)
     };
-    for more in [&[][..], &["--kubernetes", "--to-mark", "before"]] {
-        let refused = restored(more).err().context("the members would differ")?.to_string();
-        ensure!(refused.contains("a cluster still uploads to this archive"), "{refused}");
-    }
+    let refused = restored(&[]).err().context("the members would differ")?.to_string();
+    ensure!(refused.contains("a cluster still uploads to this archive"), "{refused}");
+
     let check = |more: &[&str], expected: &str| {
         let new = restored(more)?;
         new.settle()?;
@@ -283,7 +287,8 @@ fn members_are_equal_whatever_the_old_ones_do() -> anyhow::Result<()> {
         ensure!(found.trim() == expected, "{found}");
         anyhow::Ok(())
     };
+    check(&["--to-mark", "before"], "before")?;
     check(&["--to-mark", "before", "--bump-revision", "1000000", "--mark-compacted"], "before")?;
     old.members.iter_mut().try_for_each(|member| member.stop().map(drop))?;
-    check(&["--kubernetes"], "after")
+    check(&[], "after")
 }

@@ -78,7 +78,7 @@ fn deleted_keys_return_after_a_compaction() -> anyhow::Result<()> {
         with_client(&member, async |client| Ok(client.call(client::Op::get("a/2")).await?.kvs))?,
         good.kvs[1..]
     );
-    assert_has(&expect(&member, 0, "get a/1 -w=json")?, "\"revision\":1000008");
+    assert_has(&expect(&member, 0, "get a/1 -w=json")?, "\"revision\":2000000003");
     Ok(())
 }
 
@@ -141,7 +141,9 @@ fn entries_after_the_database_of_a_dead_member_are_unverified() -> anyhow::Resul
     }
 
     assert_has(&import(&place, 2, [&nightly, &db], &member)?, "after revision 3 are not verified");
-    assert_has(&place.expect(0, "restore --dry-run")?, "NOT VERIFIED");
+    assert_has(&place.expect(1, "restore --dry-run")?, "--timeline=1 --to-revision=5");
+    assert_has(&place.expect(0, "restore --dry-run --timeline=1 --to-revision=5")?, "NOT VERIFIED");
+    assert_has(&place.expect(1, "verify")?, "not verified");
     let undo = format!("backup undo --archive={} --prefix=a/ --revisions=4 --yes", place.url);
     assert_has(&expect(&member, 1, &undo)?, "--allow-unverified");
     assert_has(&expect(&member, 0, &format!("{undo} --allow-unverified"))?, "Restored 1 key");

@@ -116,7 +116,7 @@ fn a_lost_member_comes_back_as_of_any_moment() -> anyhow::Result<()> {
             member.kill()?;
             member.empty()?;
         }
-        place.restore(&member, "m1", &cluster, &point)?;
+        place.restore(&member, "m1", &cluster, &[&point[..], &["--kubernetes=false"]].concat())?;
         if point[0] == "--to-time" {
             let mut official = Member::prepare(&oracle(), &[], &dir.path().join("official"))?;
             std::fs::rename(member.data_dir(), official.data_dir())?;
@@ -252,7 +252,7 @@ fn a_learner_backs_up_official_members() -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-backup-").tempdir()?;
     let mut member = Member::prepare(&subject(), &[], dir.path())?;
     let initial = format!("m1=http://{}", member.peer_authority());
-    place.restore(&member, "m1", &initial, &["--to-revision", &before.revision.to_string()])?;
+    place.restore(&member, "m1", &initial, &["--inspect", "--to-revision", &before.revision.to_string()])?;
     member.run()?;
     let after = facts(&member)?;
     ensure!((after.revision, after.hash) == (before.revision, before.hash), "the history is another one");

@@ -10,6 +10,7 @@ use interop::scripts::put;
 use interop::utl::{Ran, Utl};
 use proto::etcdserverpb as pb;
 
+use super::outage::during_outage;
 use super::place::Place;
 use super::run;
 use crate::corruption::page_checksums::database;
@@ -97,7 +98,7 @@ fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Re
 }
 
 #[test]
-fn a_restore_to_a_mark_warns_if_it_may_include_a_later_offline_change() -> anyhow::Result<()> {
+fn a_restore_to_a_mark_includes_no_later_offline_change() -> anyhow::Result<()> {
     let changes = [
         &["auth", "disable", "--data-dir=data"][..],
         &["auth", "reset-root", "--data-dir=data", "--new-password=new", "--bcrypt-cost=4"],
@@ -121,14 +122,44 @@ fn a_restore_to_a_mark_warns_if_it_may_include_a_later_offline_change() -> anyho
         member.stop()?;
 
         let after = place.expect(0, "restore --dry-run --to-mark=before")?;
-        ensure!(after.contains("1 key, NOT VERIFIED"), "{after}");
 
-        // The advised restore uses the earlier full backup, which the first line of a dry run names.
-        let mark = std::fs::read(place.url.trim_start_matches("file://").to_owned() + "/marks/before.json")?;
-        let time = backup::records::read::<backup::records::Mark>(&mark)?.time;
-        let advised = place.expect(0, &format!("restore --dry-run --to-time={time}"))?;
+        // The first line of a dry run names the full backup.
         let full_backup = |text: &str| text.split(", then ").next().map(str::to_owned);
-        ensure!(full_backup(&advised) == full_backup(&before), "{before}\n{advised}");
+        ensure!(
+            full_backup(&after) == full_backup(&before) && !after.contains("Not checked"),
+            "{before}\n{after}"
+        );
     }
+    Ok(())
+}
+
+#[test]
+fn entries_that_no_full_backup_leads_to_are_not_offered() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let flags = ["--backup-url", &place.url, "--bcrypt-cost=4", "--backup-interval=100ms"];
+    let mut member = Member::start(&subject(), &flags)?;
+    ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put("before", ""))?;
+    place.wait_stored(1, 2)?;
+    enable_auth(&member)?;
+    member.stop()?;
+    etcdutl(&member, &["auth", "disable", "--data-dir=data"])?;
+
+    during_outage(&place, || {
+        member.run()?;
+        for key in ["lost", "in the next full backup"] {
+            ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put(key, ""))?;
+        }
+        member.stop()
+    })?;
+    member.run()?;
+    ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put("after", ""))?;
+    eventually("the last write is stored", || {
+        Ok(place.list()?["lines"][0]["runs"][1]["to"]["revision"] == 5)
+    })?;
+
+    let runs = place.list()?["lines"][0]["runs"].clone();
+    ensure!(runs[0]["to"]["revision"] == 2 && runs[1]["from"]["revision"] == 4, "{runs}");
+    ensure!(place.expect(1, "restore --dry-run --to-revision=3")?.contains("--timeline=1 --to-revision=2"));
+    ensure!(place.expect(0, "restore --dry-run")?.contains("4 keys"));
     Ok(())
 }

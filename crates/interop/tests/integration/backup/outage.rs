@@ -7,7 +7,7 @@ use crate::backup::history::archived_member;
 use crate::backup::place::Place;
 use crate::backup::{assert_has, expect, with_client};
 
-fn during_outage<T>(place: &Place, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub fn during_outage<T>(place: &Place, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let (there, away) = (place.dir().join("archive"), place.dir().join("away"));
     std::fs::rename(&there, &away)?;
     let result = work()?;
@@ -63,8 +63,11 @@ fn a_change_whose_time_was_lost_is_never_dated_earlier() -> anyhow::Result<()> {
     place.wait_stored(1, 4)?;
 
     let restore = format!("restore --dry-run --to-time={before_deletion}");
-    assert_has(&place.expect(0, &restore)?, "1 key, GAP: the times of the changes between");
-    assert_has(&place.expect(1, &format!("{restore} --refuse-gaps"))?, "--to-revision=2");
+    assert_has(
+        &place.expect(0, &format!("{restore} --refuse-gaps=false"))?,
+        "1 key, GAP: the times of the changes between",
+    );
+    assert_has(&place.expect(1, &restore)?, "--timeline=1 --to-revision=2");
     assert_has(&place.expect(0, "history --key=precious --deletes-only -w=json")?, "earliestTime");
     assert_has(
         &expect(&member, 1, &format!("backup revert --prefix=precious --to-time={before_deletion} --yes"))?,

@@ -10,6 +10,7 @@ use interop::utl::{Ran, Utl};
 use serde_json::{Value, json};
 
 use crate::backup::place::Place;
+use crate::backup::status::wait_error;
 use crate::backup::{ctl, run};
 
 /// Runs `etcdutl backup COMMAND URL ...`.
@@ -25,6 +26,13 @@ fn utl_json(place: &Place, command: &str, more: &[&str]) -> anyhow::Result<(i32,
 
 fn dry_run(place: &Place, more: &[&str]) -> anyhow::Result<Value> {
     Ok(utl_json(place, "restore", &[more, &["--dry-run"]].concat())?.1)
+}
+
+/// Runs the command in the last line of a refusal, as a user would paste it.
+fn run_advice(refusal: &Value) -> anyhow::Result<Value> {
+    let command = refusal["error"].as_str().and_then(|error| error.lines().last()).context("no refusal")?;
+    let command = command.replacen("etcdutl", &retcd_binary("etcdutl").display().to_string(), 1);
+    Ok(serde_json::from_slice(&std::process::Command::new("sh").args(["-c", &command]).output()?.stdout)?)
 }
 
 /// Writes the keys one at a time, and waits until the timeline has each. Every key therefore gets its own log object.
@@ -138,6 +146,35 @@ fn the_number_of_keys_is_right_after_a_restore_that_raised_the_revision() -> any
     Ok(())
 }
 
+#[test]
+fn only_a_production_restore_raises_the_revision_and_continues_the_archive() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["a", "b"])?;
+    let header = |member: &Member| -> anyhow::Result<Value> {
+        Ok(serde_json::from_str::<Value>(&run(member, &["get", "a", "-w", "json"])?)?["header"].clone())
+    };
+    let original = header(&member)?;
+    let initial = format!("m1=http://{}", member.peer_authority());
+
+    lose_disk(&mut member)?;
+    place.restore(&member, "m1", &initial, &["--inspect"])?;
+    member.run()?;
+    wait_error(&member, "restored with --inspect")?;
+    ensure!(header(&member)?["revision"] == 3 && run(&member, &["get", "a", "--rev=2"])? == "a\nvalue\n");
+    ensure!(ctl(&member).run(&["backup", "now"])?.code == 1 && place.list()?["lines"][1].is_null());
+
+    lose_disk(&mut member)?;
+    place.restore(&member, "m1", &initial, &[])?;
+    member.run()?;
+    let restored = header(&member)?;
+    ensure!(
+        restored["revision"] == 2_000_000_003 && restored["cluster_id"] != original["cluster_id"],
+        "{restored}"
+    );
+    put(&place, &member, 2, &["c"])
+}
+
 /// Returns the objects whose names contain `part`, in a folder of the archive and its subfolders.
 fn objects(folder: PathBuf, part: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
@@ -201,18 +238,23 @@ fn a_restore_says_what_it_restored_and_what_is_missing() -> anyhow::Result<()> {
     {
         let moved = objects(archive.join("log"), &format!("-r{deleted}-"))?;
         moved.iter().try_for_each(|path| std::fs::rename(path, path.with_extension("moved")))?;
-        let found = dry_run(&place, &[])?;
+        let found = dry_run(&place, &["--refuse-gaps=false"])?;
         ensure!(
             found["revision"] == revision && found["gaps"].to_string().contains(gap),
             "{deleted}: {found}"
         );
-        let strict = dry_run(&place, &["--refuse-gaps"])?;
+        let strict = dry_run(&place, &[])?;
         if revision == 7 {
             ensure!(strict["revision"] == 7, "an earlier gap does not affect the newest state: {strict}");
         } else {
-            let advice = format!("--to-revision={revision}");
-            ensure!(strict["reason"] == "gap" && strict["error"].to_string().contains(&advice), "{strict}");
-            ensure!(dry_run(&place, &["--refuse-gaps", &advice])?["revision"] == revision);
+            ensure!(strict["reason"] == "gap" && run_advice(&strict)?["revision"] == revision, "{strict}");
+            for (refuses_gaps, code) in [("", 1), ("true", 1), ("false", 0)] {
+                let (args, variables) =
+                    (["backup", "restore", &place.url, "--dry-run"], [("ETCDUTL_REFUSE_GAPS", refuses_gaps)]);
+                let ran =
+                    Utl { program: retcd_binary("etcdutl") }.run_with(place.dir(), &args, &variables)?;
+                ensure!(ran.code == code, "{refuses_gaps}: {ran:?}");
+            }
             ensure!(dry_run(&place, &["--to-time", &end])?["reason"] == "gap", "{deleted}");
         }
         let (code, verified) = utl_json(&place, "verify", &[])?;
@@ -240,17 +282,12 @@ fn a_time_after_the_end_of_the_archive_is_refused() -> anyhow::Result<()> {
     let (late, just_after) = (after(30), after(0));
     let refused = dry_run(&place, &["--to-time", &late])?;
     ensure!(refused["reason"] == "too-new" && refused["class"] == "permanent", "{refused}");
-    ensure!(refused["error"].to_string().contains("--timeline=1 and --to-revision=2"), "{refused}");
+    ensure!(run_advice(&refused)?["revision"] == 2, "{refused}");
     for flags in [&["--timeline=1", "--to-revision=2"][..], &[], &["--refuse-gaps"]] {
         ensure!(dry_run(&place, flags)?["keys"] == 1, "{flags:?}");
     }
-    let args = ["backup", "restore", &place.url, "--dry-run", "--to-time", &just_after];
-    let strict = Utl { program: retcd_binary("etcdutl") }.run_with(
-        place.dir(),
-        &args,
-        &[("ETCDUTL_REFUSE_GAPS", "1")],
-    )?;
-    ensure!(strict.code == 1 && strict.stderr.contains("may be missing"), "{strict:?}");
+    let usual_loss = dry_run(&place, &["--to-time", &just_after])?;
+    ensure!(usual_loss["revision"] == 2 && usual_loss["gaps"] == json!([]), "{usual_loss}");
     Ok(())
 }
 

@@ -305,6 +305,7 @@ fn the_uploading_member_notices_a_timeline_that_began_during_an_outage() -> anyh
         serde_json::from_slice(&std::fs::read(archive.join("lines/1.json"))?)?;
     record["parent"] = serde_json::json!({"line": 1, "index": 0, "revision": 0});
     record["cause"] = "unverified".into();
+    record["number"] = 2.into();
     std::fs::write(archive.join("lines/2.json"), record.to_string())?;
     std::fs::remove_file(&logs)?;
     std::fs::rename(&away, &logs)?;
