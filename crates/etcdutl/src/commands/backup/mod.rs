@@ -17,6 +17,8 @@ pub mod restore;
 mod revisions;
 pub mod selection;
 pub mod show;
+#[cfg(test)]
+mod single_faults;
 mod snapshot_file;
 pub mod source_file;
 mod target;

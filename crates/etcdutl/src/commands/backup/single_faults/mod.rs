@@ -1,0 +1,195 @@
+//! Runs each reading command against a small archive, with every single fault: each [bad reply](server::Reply) to each
+//! request, once and persistently, and the removal of each object.
+//!
+//! - A command that succeeds must have the state that the [history](recorded) had.
+//! - A command may fail as transient at any time. It may report a loss only for a fault that [looks like
+//!   one](Fault::looks_like_loss).
+
+mod recorded;
+mod server;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use backup::mirror::{MirrorError, mirror};
+use backup::store::Store;
+use bytes::Bytes;
+use env::Disk;
+use env::sim::SimDisk;
+use recorded::{Keys, keys_at, keys_in};
+use server::{Fault, Objects, Server};
+
+use super::archive::Archive;
+use super::output::{Reason, Refusal};
+use super::target::Wanted;
+use super::{block_on, list, rebuild, verify};
+use crate::files;
+
+/// A restore's flags, and the timeline and revision that they select.
+type Point = (&'static str, u64, i64);
+
+const LATEST: Point = ("", 2, 14);
+const POINTS: [Point; 6] = [
+    LATEST,
+    // Both timelines have revision 10.
+    ("--to-revision=10", 2, 10),
+    ("--to-revision=3", 1, 3),
+    ("--to-time=2026-01-01T00:01:35Z", 1, 9),
+    ("--to-mark=first", 1, 5),
+    ("--to-mark=later", 2, 11),
+];
+
+enum Outcome {
+    Right,
+    Transient,
+    Loss(String),
+    Wrong(String),
+}
+
+impl From<Refusal> for Outcome {
+    fn from(refusal: Refusal) -> Self {
+        match refusal.reason {
+            Reason::Unreadable => Self::Transient,
+            reason => Self::Loss(format!("{reason:?}: {}", refusal.failure.text.unwrap_or_default())),
+        }
+    }
+}
+
+fn restored_keys(store: Store, flags: &str) -> Result<Keys, Refusal> {
+    let line = format!("backup restore URL --refuse-gaps {flags}");
+    let words = Vec::from_iter(line.split_whitespace().map(|word| Bytes::from(word.to_owned())));
+    let cli::Outcome::Run(invocation) = cli::parse::parse(&crate::ROOT, &words) else { panic!("{line}") };
+
+    let choice = block_on(Wanted::new(&invocation, false)?.choose(store))?;
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
+    rebuild::rebuild(&choice, &disk, Path::new("db"))?;
+    Ok(keys_in(disk, Path::new("db")))
+}
+
+fn restore(store: Store, (flags, timeline, revision): Point) -> Result<Outcome, Refusal> {
+    let keys = restored_keys(store, flags)?;
+    Ok(if keys == keys_at(timeline, revision) { Outcome::Right } else { Outcome::Wrong(format!("{keys:?}")) })
+}
+
+fn list(store: Store) -> Result<Outcome, Refusal> {
+    let report = block_on(async { list::list(Archive::read_after_uploads(store).await?).await })?;
+    let json: serde_json::Value = serde_json::from_str(&report.json.end()).unwrap();
+    if !report.errors.is_empty() || !json["gaps"][0].is_null() {
+        return Ok(Outcome::Loss(format!("{:?} {}", report.errors, json["gaps"])));
+    }
+
+    let last = |list: &serde_json::Value| list.as_array().unwrap().last().unwrap().clone();
+    let newest = last(&json["lines"]);
+    let is_right = newest["line"] == LATEST.1 && last(&newest["runs"])["to"]["revision"] == LATEST.2;
+    Ok(if is_right { Outcome::Right } else { Outcome::Wrong(json.to_string()) })
+}
+
+fn verify(store: Store) -> Result<Outcome, Refusal> {
+    let scratch = files::scratch("")?;
+    let verdict = block_on(async {
+        verify::verify_archive(&Archive::read_after_uploads(store).await?, &scratch).await
+    })?;
+    if !verdict.is_sound() {
+        return Ok(Outcome::Loss(format!("{:?}", verdict.faults)));
+    }
+
+    let ends = Vec::from_iter(verdict.runs.iter().map(|run| (run.to.line, run.to.revision)));
+    Ok(if ends == [(1, 12), (2, 14)] { Outcome::Right } else { Outcome::Wrong(format!("{ends:?}")) })
+}
+
+/// The copy is judged by the restores from it.
+fn copy(store: Store) -> Result<Outcome, Refusal> {
+    let copy = Store::in_memory();
+    block_on(async {
+        mirror(&store, &copy, &mut |_| {}).await.map_err(|error| match error {
+            MirrorError::Store(error) if !error.is_missing() => error.into(),
+            error => Reason::Damaged.with(error),
+        })
+    })?;
+
+    let mut outcome = Outcome::Right;
+    for point in [LATEST, POINTS[2], POINTS[5]] {
+        match restore(copy.clone(), point).unwrap_or_else(Outcome::from) {
+            Outcome::Right => {}
+            wrong @ Outcome::Wrong(_) => return Ok(wrong),
+            failed => outcome = failed,
+        }
+    }
+    Ok(outcome)
+}
+
+/// Runs `command` with every single fault, and prints how often each outcome occurred.
+fn check_all(name: &str, objects: &Objects, command: impl Fn(Store) -> Result<Outcome, Refusal>) {
+    crate::log::silence();
+    let server = Server::start(objects);
+    let run = |fault: Option<Fault>| command(server.with_fault(fault)).unwrap_or_else(Outcome::from);
+    assert!(matches!(run(None), Outcome::Right), "{name} fails without a fault");
+
+    let mut counts = BTreeMap::<String, usize>::new();
+    let mut failures = Vec::new();
+    for fault in server.all_faults() {
+        let label = match run(Some(fault.clone())) {
+            Outcome::Right => "right".to_owned(),
+            Outcome::Transient => "transient".to_owned(),
+            Outcome::Loss(_) if fault.looks_like_loss() => format!("refused ({})", fault.kind()),
+            Outcome::Loss(text) => {
+                failures.push(format!("{fault:?} was called a loss: {text}"));
+                continue;
+            }
+            Outcome::Wrong(text) => {
+                failures.push(format!("{fault:?} gave a wrong result: {text}"));
+                continue;
+            }
+        };
+        *counts.entry(label).or_default() += 1;
+    }
+
+    println!("{name}: {} cases: {counts:?}", counts.values().sum::<usize>() + failures.len());
+    assert!(failures.is_empty(), "{name}: {} failures:\n{}", failures.len(), failures.join("\n"));
+}
+
+fn check_restores(points: &[Point]) {
+    let objects = recorded::archive();
+    for point in points {
+        check_all(&format!("restore {}", point.0), &objects, |store| restore(store, *point));
+    }
+}
+
+#[test]
+fn no_single_fault_changes_a_restore_of_the_latest_state_or_a_revision() {
+    check_restores(&POINTS[..3]);
+}
+
+#[test]
+fn no_single_fault_changes_a_restore_to_a_time_or_a_mark() {
+    check_restores(&POINTS[3..]);
+}
+
+#[test]
+fn no_single_fault_changes_a_listing_or_a_verification() {
+    let objects = recorded::archive();
+    check_all("list", &objects, list);
+    check_all("verify", &objects, verify);
+}
+
+#[test]
+fn no_single_fault_changes_a_copy() {
+    check_all("copy", &recorded::archive(), copy);
+}
+
+/// Only the loss of the claim record itself can hide what it says.
+#[test]
+fn no_bad_reply_hides_that_uploads_have_failed() {
+    crate::log::silence();
+    let mut objects = recorded::archive();
+    objects.insert("shipper/2-1.json".to_owned(), recorded::claim(2, 14, Some(20)));
+    let server = Server::start(&objects);
+    let succeeds = |fault| restored_keys(server.with_fault(fault), "").is_ok();
+    assert!(!succeeds(None));
+
+    let mut faults = server.all_faults();
+    println!("restore after failed uploads: {} cases", faults.len());
+    faults.retain(|fault| succeeds(Some(fault.clone())));
+    assert!(matches!(&faults[..], [Fault::Removed(name)] if name == "shipper/2-1.json"), "{faults:#?}");
+}
