@@ -14,6 +14,8 @@ pub type Refusal = (u16, &'static str);
 
 pub struct State {
     pub refusal: Option<Refusal>,
+    /// Whether log objects are refused, as a proxy refuses large bodies.
+    pub refuses_logs: bool,
     pub last_write: Instant,
     /// The last entry that was sent to the storage.
     pub index: u64,
@@ -35,7 +37,13 @@ impl Gate {
         let server = endpoint.split(['/', '&']).next().unwrap_or(endpoint).to_owned();
         let listener = TcpListener::bind(("127.0.0.1", free_port()?))?;
 
-        let state = State { refusal: None, last_write: Instant::now(), index: 0, revision: None };
+        let state = State {
+            refusal: None,
+            refuses_logs: false,
+            last_write: Instant::now(),
+            index: 0,
+            revision: None,
+        };
         let url = url.replace(&server, &listener.local_addr()?.to_string());
         let gate = Self { url, state: Arc::new(Mutex::new(state)) };
 
@@ -87,6 +95,10 @@ impl Gate {
         let mut state = self.state();
         if state.refusal.is_some() {
             return state.refusal;
+        }
+
+        if state.refuses_logs && path.contains("/log/") {
+            return Some((413, "EntityTooLarge"));
         }
 
         state.last_write = Instant::now();
