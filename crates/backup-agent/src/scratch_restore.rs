@@ -274,9 +274,8 @@ impl ScratchRestore {
                     Ok(_) => return Ok((catalog, plan)),
                     Err(unproven) => match unproven.cause {
                         Cause::UnorderedTimes => return Ok((catalog, plan)),
-                        // The cluster was not running between the end of an earlier timeline and the start of the next.
-                        Cause::EndsBeforeTime { .. } if plan.line != timeline => return Ok((catalog, plan)),
-                        Cause::EndsBeforeTime { .. } => RequestError::NotArchivedYet,
+                        // An earlier timeline gets no more entries, so there is nothing to wait for.
+                        Cause::EndsBeforeTime { .. } if plan.line == timeline => RequestError::NotArchivedYet,
                         _ => return Err(unproven.into()),
                     },
                 },

@@ -157,6 +157,8 @@ struct ClaimState {
     /// The time of the newest log object.
     last_log: Moment,
     overdue: Overdue,
+    /// A change that the claim record does not state yet.
+    offline_change: Option<records::OfflineChange>,
 }
 
 /// Whether a poll of the claim first checks that the URL still leads to the archive.
@@ -292,6 +294,7 @@ impl Shipping {
             manifest,
             last_log: Moment::default(),
             overdue: Overdue::default(),
+            offline_change: None,
         };
         tokio::select! {
             done = self.claim_and_ship(state, times, contact) => done,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use crate::Moment;
 use crate::focus::Scope;
 use crate::layout::{FullName, LogName, MarkName, Name};
-use crate::records::{Mark, Renewal};
+use crate::records::{Mark, Renewal, Report};
 
 /// A stored object and its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,10 +166,12 @@ impl Catalog {
         &self.logs
     }
 
-    /// Returns the highest revision of any timeline.
+    /// Returns the highest revision that any timeline is known to have reached.
     pub fn highest_revision(&self) -> i64 {
         let fulls = self.fulls.iter().map(|full| full.name.revision);
-        fulls.chain(self.logs.iter().filter_map(|log| log.name.revision)).max().unwrap_or_default()
+        let logs = self.logs.iter().filter_map(|log| log.name.revision);
+        let unarchived = self.claims.keys().filter_map(|line| Some(self.report(*line)?.unarchived?.revision));
+        fulls.chain(logs).chain(unarchived).max().unwrap_or_default()
     }
 
     /// Returns the highest index of any object of a timeline.
@@ -194,6 +196,20 @@ impl Catalog {
     /// Returns the claim record of a timeline, if it has been read.
     pub(crate) fn claim(&self, line: u64) -> Option<&Renewal> {
         self.claims.get(&line)?.as_ref()
+    }
+
+    pub(crate) fn report(&self, line: u64) -> Option<&Report> {
+        self.claim(line)?.report.as_ref()
+    }
+
+    /// Returns whether a replay from `full` up to entry `index` lacks an offline change that the claim record states.
+    pub(crate) fn misses_offline_change(&self, full: &FullName, index: u64) -> bool {
+        let mut changes = self.report(full.line).into_iter().flat_map(|report| &report.offline_changes);
+        changes.any(|change| {
+            let has_change =
+                full.index > change.after || (full.index == change.after && change.full == Some(full.time));
+            !has_change && index > change.after
+        })
     }
 
     /// Returns the time before which every committed entry of a timeline was uploaded, according to its claim record.

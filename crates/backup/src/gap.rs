@@ -53,9 +53,9 @@ pub enum Extent {
         /// What shows that there were later entries.
         sign: Sign,
     },
-    /// The timeline has log objects and no full backup to apply them to.
+    /// The timeline has log entries and no full backup to apply them to.
     NoFullBackup {
-        /// The end of the last log object.
+        /// The end of the last log object, or else the state that the claim record reports.
         last: Point,
     },
 }
@@ -135,7 +135,8 @@ impl Catalog {
     /// Returns the gaps in a timeline that can be found from object names alone, oldest first.
     pub fn gaps(&self, line: u64) -> Vec<Gap> {
         let logs = self.logs(line);
-        let Some(last) = logs.iter().map(|log| log.name.point()).max_by_key(|point| point.index) else {
+        let last = logs.iter().map(|log| log.name.point()).max_by_key(|point| point.index);
+        let Some(last) = last.or_else(|| self.claimed_without_objects(line)) else {
             return Vec::new();
         };
         let fulls = self.all_fulls().iter().map(|full| full.name.time);
@@ -180,10 +181,19 @@ impl Catalog {
             .collect()
     }
 
+    /// Returns the last state that the claim record of a timeline states, if no object of that timeline was stored.
+    fn claimed_without_objects(&self, line: u64) -> Option<Point> {
+        let record =
+            self.claim(line).filter(|record| self.last_entry(line) == 0 && sign_in(record, 0).is_some())?;
+        let unarchived = record.report.as_ref().and_then(|report| report.unarchived);
+        let index = unarchived.map_or(record.shipper.shipped, |state| state.index);
+        Some(Point { index, revision: unarchived.map(|state| state.revision), time: record.renewed })
+    }
+
     /// Returns the gaps in all timelines, except those that retention or a lifecycle rule explains.
     pub fn unexpected_gaps(&self) -> Vec<Gap> {
         let mut lines = self.logged_lines();
-        lines.extend(self.restorable_lines());
+        lines.extend(self.restorable_lines().chain(self.claims.keys().copied()));
         lines.into_iter().flat_map(|line| self.gaps(line)).filter(|gap| !gap.is_expected).collect()
     }
 

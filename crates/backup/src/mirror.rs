@@ -4,14 +4,16 @@
 //! timeline is complete.
 
 use std::collections::BTreeSet;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
+use crate::gap::survey_after_uploads;
 use crate::layout::Name;
 use crate::merge::is_intact;
 use crate::records::{self, Manifest, Renewal};
 use crate::store::{Store, StoreError};
-use crate::{Catalog, claim};
+use crate::{Catalog, Moment, claim};
 
 /// Why an archive cannot be copied.
 #[derive(Debug, thiserror::Error)]
@@ -76,10 +78,12 @@ enum Pass {
 
 /// Lists both archives once, and copies the objects that `to` lacks.
 async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Result<Pass, MirrorError> {
-    let mut claimed = from.outline().await?;
-    from.read_claims(&mut claimed).await?;
+    // The marks and the claim records come from an earlier listing, so that the entries before them are copied too.
+    let now = Moment(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    let earlier = survey_after_uploads(from, now, || {}).await?;
     let (mut source, target) = (from.catalog().await?, to.catalog().await?);
-    source.claims = claimed.claims.clone();
+    source.claims = earlier.claims.clone();
+    source.marks.retain(|mark| earlier.marks.contains(mark));
     let manifest = read_record(from, &Name::Manifest).await?;
 
     if target.has_manifest {
@@ -105,9 +109,6 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
         if there.contains(&name.to_string()) && !is_outdated_mark(from, to, &name).await? {
             continue;
         }
-        if is_ahead_of_log(from, &source, &name).await? {
-            continue;
-        }
         match copy(from, to, &name).await {
             Err(error) if error.is_missing() => missing = Some(name),
             copied => {
@@ -120,23 +121,26 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     if let Some(name) = missing {
         return Ok(Pass::Lacks(name));
     }
-    copy_claims(&claimed, to, &target).await?;
+    copy_claims(from, &earlier, to, &target).await?;
 
     let is_listed = |line| source.lines.contains(&line) && source.later_changes(line).is_none();
     let is_whole = source.unexpected_gaps().is_empty() && source.restorable_lines().all(is_listed);
     Ok(if is_whole { Pass::Whole } else { Pass::Doubtful })
 }
 
-/// Returns whether `name` is a mark whose entries are not uploaded yet. In a copy, it would look like a loss.
-async fn is_ahead_of_log(from: &Store, source: &Catalog, name: &Name) -> Result<bool, StoreError> {
-    let Name::Mark(name) = name else { return Ok(false) };
-    Ok(matches!(from.find_mark(name).await?, Some(Ok(mark)) if mark.index > source.last_entry(mark.line)))
-}
-
 /// Writes the source's claim records as released ones, unless a cluster has continued the timeline in the copy.
-async fn copy_claims(source: &Catalog, to: &Store, target: &Catalog) -> Result<(), StoreError> {
+async fn copy_claims(from: &Store, source: &Catalog, to: &Store, target: &Catalog) -> Result<(), StoreError> {
     for (line, epoch) in source.shippers.iter().copied() {
-        let Some(mut record) = source.claim(line).cloned() else { continue };
+        let name = Name::Shipper { line, epoch };
+        let mut record = match source.claims.get(&line) {
+            Some(Some(record)) => record.clone(),
+            // An unreadable record makes the source's end doubtful, and so must the copy's be.
+            Some(None) if !target.shippers.contains(&(line, epoch)) => {
+                to.put(&name, from.find_object(&name).await?.unwrap_or_default()).await?;
+                continue;
+            }
+            Some(None) | None => continue,
+        };
         record.shipper.ended = true;
 
         let progress = |record: &Renewal| (record.shipper.shipped, record.shipper.until);
@@ -148,7 +152,7 @@ async fn copy_claims(source: &Catalog, to: &Store, target: &Catalog) -> Result<(
             continue;
         }
 
-        match to.put(&Name::Shipper { line, epoch }, records::write(&record)).await {
+        match to.put(&name, records::write(&record)).await {
             // Credentials that cannot overwrite leave the earlier record, which is still true.
             Err(error) if error.is_refusal() => {}
             stored => stored?,
@@ -204,7 +208,6 @@ mod tests {
     use types::ClusterId;
 
     use super::*;
-    use crate::Moment;
     use crate::layout::{FullName, LogName, MarkName};
     use crate::records::Mark;
 
@@ -244,10 +247,6 @@ mod tests {
     async fn a_mark_whose_name_was_reused_is_copied_again() {
         let (from, to) = (Store::in_memory(), Store::in_memory());
         from.put(&Name::Manifest, "same".into()).await.unwrap();
-        let full = FullName { line: 1, index: 9, revision: 1, time: Moment(1), encrypted: false };
-        for store in [&from, &to] {
-            store.put(&Name::Full(full), "x".into()).await.unwrap();
-        }
         let name = Name::Mark(MarkName::new("before-upgrade").unwrap());
         let mark = |index| records::write(&Mark { line: 1, index, revision: 1, time: Moment(index) });
 
@@ -263,23 +262,29 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_knows_what_its_source_lacks_and_nothing_else() {
-        let (from, to) = (Store::in_memory(), Store::in_memory());
+        let from = Store::in_memory();
         from.put(&Name::Manifest, "same".into()).await.unwrap();
         let full = FullName { line: 1, index: 9, revision: 1, time: Moment(1), encrypted: false };
         from.put(&Name::Full(full), "x".into()).await.unwrap();
-        let name = MarkName::new("just-set").unwrap();
-        let mark = Mark { line: 1, index: 10, revision: 2, time: Moment(2) };
-        from.put(&Name::Mark(name.clone()), records::write_mark(&name, mark)).await.unwrap();
+        let claim = |shipped| records::write(&records::Shipper { shipped, ..Default::default() });
+        let name = MarkName::new("last").unwrap();
+        let mark = |index| records::write_mark(&name, Mark { line: 1, index, revision: 2, time: Moment(2) });
 
-        for (shipped, lacks_changes) in [(9, false), (12, true)] {
-            let record = records::Shipper { shipped, ..Default::default() };
-            from.put(&Name::Shipper { line: 1, epoch: 3 }, records::write(&record)).await.unwrap();
+        for (claim, mark, lacks_changes) in [
+            (claim(9), mark(9), false),
+            (claim(12), mark(9), true),
+            (claim(9), mark(10), true),
+            ("{".into(), mark(9), true),
+        ] {
+            from.put(&Name::Shipper { line: 1, epoch: 3 }, claim).await.unwrap();
+            from.put(&Name::Mark(name.clone()), mark).await.unwrap();
+            let to = Store::in_memory();
             mirror(&from, &to, &mut |_| {}).await.unwrap();
 
             let mut copy = to.survey().await.unwrap();
             to.read_further_signs(&mut copy).await.unwrap();
             assert_eq!(copy.later_changes(1).is_some(), lacks_changes);
-            assert!(copy.claim(1).unwrap().shipper.ended);
+            assert!(copy.claim(1).is_none_or(|record| record.shipper.ended));
         }
     }
 

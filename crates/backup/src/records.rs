@@ -165,6 +165,18 @@ pub struct Report {
     /// The last times that the only clock of the timeline's uploader was set back.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clock_steps: Vec<ClockStep>,
+    /// The last runs of `etcdutl auth` on the timeline's uploader.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub offline_changes: Vec<OfflineChange>,
+}
+
+/// A change of the users outside the Raft log. Only a later full backup has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OfflineChange {
+    /// The index of the last entry before the change.
+    pub after: u64,
+    /// The time in the name of the full backup that has this index and includes the change, if one was taken.
+    pub full: Option<Moment>,
 }
 
 /// The entries up to `index` were applied before a clock that had been set back showed `time`. If they have later times,
@@ -488,6 +500,7 @@ mod tests {
             errors: vec!["no space".to_owned()],
             unarchived: None,
             clock_steps: Vec::new(),
+            offline_changes: Vec::new(),
         };
         let record = Renewal {
             shipper,

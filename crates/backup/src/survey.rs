@@ -124,10 +124,11 @@ impl Store {
         Ok(scan.survey)
     }
 
-    /// Adds the newest claim record of each timeline that has a full backup.
-    pub(crate) async fn read_claims(&self, catalog: &mut Catalog) -> Result<(), StoreError> {
+    /// Adds the newest claim record of each timeline that has a full backup, or that is newer than all of those.
+    async fn read_claims(&self, catalog: &mut Catalog) -> Result<(), StoreError> {
+        let newest = catalog.restorable_lines().next_back();
         for (line, epoch) in catalog.shippers.clone() {
-            if !catalog.fulls(line).is_empty() {
+            if !catalog.fulls(line).is_empty() || newest.is_some_and(|newest| line > newest) {
                 // The record was listed, so a reply that it is missing is doubtful.
                 let record = match self.find_claim(line, epoch).await? {
                     None => self.find_claim(line, epoch).await?,

@@ -201,14 +201,17 @@ impl Timelines {
 
     /// Returns the gap of a timeline after the plan's that may have the target, but has no full backup.
     fn unrestorable_successor(&self, catalog: &Catalog, plan: &Plan) -> Option<Gap> {
-        let newer = catalog.logged_lines().into_iter().filter(|line| *line > plan.line);
+        let newer = catalog
+            .logged_lines()
+            .into_iter()
+            .chain(catalog.claims.keys().copied())
+            .filter(|line| *line > plan.line);
         newer.flat_map(|line| catalog.gaps(line)).find(|gap| match gap.extent {
             Extent::NoFullBackup { .. } if plan.target == Target::Newest => true,
             Extent::NoFullBackup { .. } => {
-                let first = catalog.logs(gap.line)[0].name.point();
-                !gap.is_expected
-                    && self.is_own_revision(gap.line, plan.target)
-                    && !plan.target.is_passed_by(first)
+                let first = catalog.logs(gap.line).first();
+                let begins_later = first.is_some_and(|log| plan.target.is_passed_by(log.name.point()));
+                !gap.is_expected && self.is_own_revision(gap.line, plan.target) && !begins_later
             }
             _ => false,
         })
@@ -589,6 +592,28 @@ mod tests {
             for target in [Target::Revision(40), Target::Newest] {
                 assert_ne!(chosen(&store, target).await, "1", "{target:?}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_newer_timeline_that_has_uploaded_only_its_claim_is_not_ignored() {
+        let store = Store::in_memory();
+        add(&store, 1, None, [1, 50]).await;
+        add(&store, 2, Some((1, 50)), [50, 60]).await;
+        let catalog = store.catalog().await.unwrap();
+        store.delete(&Name::Full(catalog.fulls(2)[0].name)).await.unwrap();
+        store.delete(&Name::Log(catalog.logs(2)[0].name)).await.unwrap();
+
+        for unarchived in [None, Some(records::Unarchived { index: 9, revision: 700 })] {
+            let report = Some(records::Report { unarchived, ..Default::default() });
+            let claim = records::Renewal { report, ..Default::default() };
+            store.put(&Name::Shipper { line: 2, epoch: 1 }, records::write(&claim)).await.unwrap();
+
+            let catalog = store.survey().await.unwrap();
+            let planned = Timelines::read(&store, &catalog).await.unwrap().plan(&catalog, Target::Newest);
+            assert_eq!(matches!(planned, Err(ChoiceError::Unrestorable { .. })), unarchived.is_some());
+            assert_eq!(catalog.unexpected_gaps().len(), usize::from(unarchived.is_some()));
+            assert_eq!(catalog.highest_revision(), unarchived.map_or(50, |state| state.revision));
         }
     }
 

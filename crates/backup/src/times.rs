@@ -46,10 +46,7 @@ fn later_logs(catalog: &Catalog, plan: &Plan) -> impl Iterator<Item = LogName> {
 }
 
 fn clock_steps<'a>(catalog: &'a Catalog, plan: &Plan) -> &'a [ClockStep] {
-    catalog
-        .claim(plan.line)
-        .and_then(|record| record.report.as_ref())
-        .map_or(&[], |report| &report.clock_steps)
+    catalog.report(plan.line).map_or(&[], |report| &report.clock_steps)
 }
 
 /// Returns whether a clock step contradicts that entry `index` was applied at `time`. It ignores steps to a time before

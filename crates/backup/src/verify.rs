@@ -122,6 +122,11 @@ pub async fn verify(
     if let Some(verification) = verifications.last_mut() {
         advance(store, catalog, verification, Target::Newest, disk, &replayed, notify).await?;
     }
+
+    for verification in &mut verifications {
+        verification.is_unverified |=
+            catalog.misses_offline_change(&verification.from, verification.to.index);
+    }
     Ok(verifications)
 }
 

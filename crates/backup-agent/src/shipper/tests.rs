@@ -260,6 +260,7 @@ async fn entries_that_wait_for_the_wal_do_not_pass_for_uploaded() {
         manifest: Manifest { archive: String::new(), cluster: ClusterId(7), created: Moment(1) },
         last_log: Moment::default(),
         overdue: Overdue::default(),
+        offline_change: None,
     };
     let mut chunker = chunker();
     let mut maintenance = Maintenance::new(shipping, None);

@@ -22,7 +22,7 @@ use backup::attach::Attached;
 use backup::chunk::Provenance;
 use backup::claim::{self, Role};
 use backup::layout::Name;
-use backup::records::{ClockStep, Report, Unarchived};
+use backup::records::{ClockStep, OfflineChange, Report, Unarchived};
 use parking_lot::Mutex;
 use telemetry::log;
 use types::LogPosition;
@@ -35,8 +35,8 @@ use crate::leader_contact::LeaderContact;
 use crate::maintenance::Maintenance;
 use crate::status::Operation;
 
-/// The number of clock steps that the claim record keeps.
-const MAX_CLOCK_STEPS: usize = 32;
+/// How many clock steps and how many offline changes the claim record keeps.
+const KEPT_EVENTS: usize = 32;
 
 /// The result of one attempt to upload entries.
 pub(super) enum Shipped {
@@ -216,7 +216,16 @@ impl Shipping {
         }
 
         let mut chunker = self.start_chunker(attached, state.claim.stored(), is_new_timeline);
-        chunker.skip = attached.after.and_then(|stored| self.entries_to_skip(stored));
+        if let Some(after) = self.full_uploader.baseline.auth_changed_after()
+            && attached.after.is_some_and(|stored| stored.index <= after)
+        {
+            let initial = self.tap.initial_position();
+            let last = initial.map_or_else(|| self.backend.consistent_position(), |(position, _)| position);
+            chunker.skip = (last.index > after).then_some(Skip { after, last });
+
+            let full = initial.filter(|(position, _)| position.index == after).map(|(_, time)| time);
+            state.offline_change = Some(OfflineChange { after, full });
+        }
         self.take_over_status(state, attached, chunker.stored.index);
 
         // A new timeline gets a full backup anyway.
@@ -232,16 +241,6 @@ impl Shipping {
             maintenance.require_full_backup(chunker.stored.index);
         }
         (chunker, maintenance)
-    }
-
-    /// Returns the entries between an offline change of the users and the next full backup, unless another member has
-    /// archived some of them. `stored` is the last archived entry.
-    fn entries_to_skip(&self, stored: LogPosition) -> Option<Skip> {
-        let after =
-            self.full_uploader.baseline.auth_changed_after().filter(|after| stored.index <= *after)?;
-        let initial = self.tap.initial_position().map(|(initial, _)| initial);
-        let last = initial.unwrap_or_else(|| self.backend.consistent_position());
-        (last.index > after).then_some(Skip { after, last })
     }
 
     /// Returns a chunker that starts where the table at the top of this file says. The previous holder of the claim has
@@ -333,14 +332,21 @@ impl Shipping {
         state.overdue.note(self.applied_state(), self.host.now(), self.options.interval);
         let unarchived = state.overdue.after(chunker.stored.index);
 
-        let mut clock_steps =
-            state.claim.reported().map(|report| report.clock_steps.clone()).unwrap_or_default();
+        let Report { clock_steps, offline_changes, .. } = state.claim.reported().cloned().unwrap_or_default();
         let step = self.host.clocks().take_step_back();
-        clock_steps.extend(step.map(|time| ClockStep { index: self.applied_state().index, time }));
-        clock_steps.drain(..clock_steps.len().saturating_sub(MAX_CLOCK_STEPS));
+        let clock_steps =
+            keep_last(clock_steps, step.map(|time| ClockStep { index: self.applied_state().index, time }));
+        let offline_changes = keep_last(offline_changes, state.offline_change.take());
 
         state.claim.report(
-            Report { last_log: state.last_log, encrypted, unarchived, clock_steps, ..self.reporter.report() },
+            Report {
+                last_log: state.last_log,
+                encrypted,
+                unarchived,
+                clock_steps,
+                offline_changes,
+                ..self.reporter.report()
+            },
             stored,
         );
         stored
@@ -440,4 +446,9 @@ impl Shipping {
         self.reporter.set_lag(age.saturating_sub(self.options.interval));
         Ok(if is_more { Shipped::Partial } else { Shipped::All })
     }
+}
+
+fn keep_last<T>(mut events: Vec<T>, new: Option<T>) -> Vec<T> {
+    events.extend(new);
+    events.split_off(events.len().saturating_sub(KEPT_EVENTS))
 }

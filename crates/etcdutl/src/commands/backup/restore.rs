@@ -105,19 +105,19 @@ fn make_member(choice: &Choice, flags: &Flags, revisions: Revisions) -> Result<R
     // ID, only a cluster with its old ID could continue the archive.
     let given_token = flags.text(TOKEN);
     let derives_token = !flags.is_given(TOKEN) && id.is_some();
-    let token = |raised_by: u64| match raised_by {
-        1.. if derives_token => derived_token(plan, raised_by),
+    let token = |revision: i64, raised_by: u64| match raised_by {
+        1.. if derives_token => derived_token(revision, raised_by),
         _ => given_token.clone(),
     };
-    flags.set(TOKEN, token(raised_by).as_bytes()).map_err(Failure::error)?;
+    flags.set(TOKEN, token(plan.full.name.revision, raised_by).as_bytes()).map_err(Failure::error)?;
 
     let flags = &flags;
     let member = Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by).checking(file_list);
     let initial = InitialCluster::parse(&flags.text("initial-cluster")).map_err(Failure::from)?;
     let count = initial.members(&given_token).map_err(Failure::from)?.len() as u64;
     if count > 1 {
-        let cluster = |raised_by| {
-            let members = initial.members(&token(raised_by)).ok()?;
+        let cluster = |revision, raised_by| {
+            let members = initial.members(&token(revision, raised_by)).ok()?;
             Some(cluster_id(members.iter().map(|member| member.id)))
         };
         check_others(choice, count, cluster, revisions)?;
@@ -172,18 +172,18 @@ fn check_source(store: &Store, catalog: &Catalog, timeline: u64, may_grow: bool)
 }
 
 /// Refuses to restore a member with different data than the members of its cluster that are already running. The cluster
-/// has `count` members, and `cluster` returns its ID for a revision bump.
+/// has `count` members, and `cluster` returns its ID for a restored revision and a bump.
 fn check_others(
     Choice { archive, plan, .. }: &Choice,
     count: u64,
-    cluster: impl Fn(u64) -> Option<ClusterId>,
+    cluster: impl Fn(i64, u64) -> Option<ClusterId>,
     revisions: Revisions,
 ) -> Result<(), Refusal> {
     let raised_by = revisions.bump(&archive.catalog, plan);
     let is_other = |began: &Beginning| {
         let others = began.raised_by.unwrap_or(raised_by);
         let is_doubtful = began.raised_by.is_none() && revisions == Revisions::AboveArchive;
-        cluster(others) == Some(began.cluster)
+        cluster(began.parent.revision, others) == Some(began.cluster)
             && (began.parent.line != plan.line || others != raised_by || is_doubtful)
     };
     let others = block_on(async {

@@ -55,8 +55,8 @@ impl Revisions {
 
 /// Returns a cluster token that all members of a restored cluster share. Each restore raises the revision further, so no
 /// earlier cluster of the archive has had it.
-pub fn derived_token(plan: &Plan, raised_by: u64) -> String {
-    format!("restored-{}", round_down(plan.full.name.revision).saturating_add(raised_by))
+pub fn derived_token(revision: i64, raised_by: u64) -> String {
+    format!("restored-{}", round_down(revision).saturating_add(raised_by))
 }
 
 fn round_down(revision: i64) -> u64 {
@@ -111,7 +111,7 @@ mod tests {
             let plan = catalog.plan(Target::Newest, Some(line)).unwrap();
             let bump = Revisions::AboveArchive.bump(&catalog, &plan);
             assert!(plan.full.name.revision as u64 + bump >= 2_999_999_999 + MARGIN);
-            assert_eq!(derived_token(&plan, bump), "restored-4000000000");
+            assert_eq!(derived_token(plan.full.name.revision, bump), "restored-4000000000");
         }
     }
 }

@@ -256,6 +256,37 @@ fn lost_clusters_come_back() -> anyhow::Result<()> {
     (seed..seed + drills).try_for_each(|seed| drill(seed, points))
 }
 
+#[test]
+fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let args = ["--backup-url", &place.url, "--backup-interval", "100ms"];
+    let mut cluster = Cluster::start_with(&[&subject_as("3.7"); 3], &args, |_, _| Ok(()))?;
+    run(&cluster.members[0], &["put", "key", "value"])?;
+    place.wait_stored(1, 2)?;
+    for member in &mut cluster.members {
+        member.stop()?;
+        member.empty()?;
+    }
+
+    let initial = cluster.initial().to_owned();
+    for (number, member) in cluster.members[..2].iter().enumerate() {
+        place.restore(member, &format!("n{number}"), &initial, &[])?;
+    }
+    cluster.members[..2].iter_mut().try_for_each(Member::spawn)?;
+    place.wait_stored(2, 2)?;
+
+    let late = &mut cluster.members[2];
+    let refused =
+        place.restore(late, "n2", &initial, &[]).err().context("the members would differ")?.to_string();
+    let flags = "--timeline=1 --to-revision=2 --bump-revision=2000000000 --mark-compacted";
+    ensure!(refused.contains(flags), "{refused}");
+
+    place.restore(late, "n2", &initial, &Vec::from_iter(flags.split(' ')))?;
+    late.run()?;
+    ensure!(run(late, &["get", "key", "--print-value-only"])? == "value\n");
+    Ok(())
+}
+
 /// Members are restored one after another. While the old cluster accepts writes, each restore would see a different
 /// newest state and revision.
 #[test]

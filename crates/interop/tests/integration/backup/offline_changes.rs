@@ -163,3 +163,27 @@ fn entries_that_no_full_backup_leads_to_are_not_offered() -> anyhow::Result<()> 
     ensure!(place.expect(0, "restore --dry-run")?.contains("4 keys"));
     Ok(())
 }
+
+#[test]
+fn a_restore_does_not_bring_back_a_password_that_was_reset() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let flags = ["--backup-url", &place.url, "--bcrypt-cost=4", "--backup-interval=100ms"];
+    let mut member = Member::start(&subject(), &flags)?;
+    ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put("secret", ""))?;
+    place.wait_stored(1, 2)?;
+    enable_auth(&member)?;
+    member.stop()?;
+
+    etcdutl(&member, &["auth", "reset-root", "--data-dir=data", "--new-password=new", "--bcrypt-cost=4"])?;
+    member.run()?;
+    member.stop()?;
+    place.expect(0, "restore --dry-run")?;
+    place.expect(0, "verify")?;
+
+    let fulls = std::fs::read_dir(place.dir().join("archive/full"))?.flatten().map(|entry| entry.path());
+    std::fs::remove_file(fulls.max().context("no full backup")?)?;
+    for command in ["restore --dry-run", "verify"] {
+        ensure!(place.expect(1, command)?.contains("not verified"), "{command}");
+    }
+    Ok(())
+}

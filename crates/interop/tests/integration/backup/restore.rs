@@ -9,6 +9,7 @@ use interop::programs::{retcd_binary, subject_as};
 use interop::utl::{Ran, Utl};
 use serde_json::{Value, json};
 
+use crate::backup::outage::during_outage;
 use crate::backup::place::Place;
 use crate::backup::status::wait_error;
 use crate::backup::{ctl, run};
@@ -313,5 +314,34 @@ fn revert_does_not_read_from_an_unaccepted_timeline() -> anyhow::Result<()> {
     let refused = revert(&emptied)?;
     ensure!(refused.code == 1 && refused.stderr.contains("timeline 2 is not accepted"), "{refused:?}");
     assert_eq!(revert(&real)?.success()?, "- app/b\n- app/c\n");
+    Ok(())
+}
+
+/// Regression test: a revert took the end of an earlier timeline for the state at any later time.
+#[test]
+fn a_revert_refuses_a_time_after_the_end_of_an_earlier_timeline() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["app/a"])?;
+    let unarchived = during_outage(&place, || {
+        run(&member, &["put", "app/b", "value"])?;
+        let time = jiff::Timestamp::now().to_string();
+        member.kill()?;
+        Ok(time)
+    })?;
+
+    member.empty()?;
+    place.restore(
+        &member,
+        "m1",
+        &format!("m1=http://{}", member.peer_authority()),
+        &["--timeline=1", "--to-revision=2"],
+    )?;
+    member.run()?;
+    put(&place, &member, 2, &["app/b"])?;
+
+    let refused =
+        ctl(&member).run(&["backup", "revert", "--prefix=app/", "--yes", "--to-time", &unarchived])?;
+    ensure!(refused.code == 1 && refused.stderr.contains("timeline 1 "), "{refused:?}");
     Ok(())
 }
