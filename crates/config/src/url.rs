@@ -9,6 +9,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use gotext::quote;
+use gotext::url::{escape_host, format_path, is_host_byte};
 
 use telemetry::log::Value;
 
@@ -185,8 +186,7 @@ fn parse_body(body: &str, fragment: Option<&str>) -> Result<Url, String> {
             authority_seen = true;
         }
         url.path = unescape(path, Part::Path)?;
-        let shown = if path.bytes().all(is_valid_in_path) { path.to_owned() } else { escape_path(&url.path) };
-        url.text = print(&url, authority_seen, user, &shown);
+        url.text = print(&url, authority_seen, user, &format_path(path));
     }
     if !url.opaque.is_empty() {
         url.text = format!("{}:{}", url.scheme, url.opaque);
@@ -337,37 +337,6 @@ fn unescape(text: &str, part: Part) -> Result<String, String> {
         at += 1;
     }
     Ok(String::from_utf8_lossy(&out).into_owned())
-}
-
-fn is_unreserved(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)
-}
-
-fn is_host_byte(byte: u8) -> bool {
-    is_unreserved(byte) || b"!$&'()*+,;=:[]<>\"".contains(&byte)
-}
-
-fn is_valid_in_path(byte: u8) -> bool {
-    is_unreserved(byte) || b"!$&'()*+,;=:@[]%/".contains(&byte)
-}
-
-fn escape_path(path: &str) -> String {
-    escape(path, |byte| is_unreserved(byte) || b"$&+,/:;=@".contains(&byte))
-}
-
-fn escape_host(host: &str) -> String {
-    escape(host, is_host_byte)
-}
-
-fn escape(text: &str, keep: impl Fn(u8) -> bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match keep(byte) {
-            true => out.push(byte as char),
-            false => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
 }
 
 fn strip_port(host: &str) -> (&str, &str) {

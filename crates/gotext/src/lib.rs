@@ -22,6 +22,7 @@ mod quoted;
 mod shell;
 mod size;
 mod typed_size;
+pub mod url;
 
 pub use duration::GoDuration;
 pub use hex::hex;

@@ -144,7 +144,7 @@ fn parse_url(url: &str) -> Result<String, UrlError> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let scheme = scheme.to_ascii_lowercase();
     match scheme.as_str() {
-        "unix" | "unixs" => return Ok(format!("{scheme}://{rest}")),
+        "unix" | "unixs" => return Ok(format!("{scheme}://{}", format_socket(rest))),
         "http" | "https" => {}
         _ => return Err(UrlError::Scheme(url.to_owned())),
     }
@@ -163,6 +163,15 @@ fn parse_url(url: &str) -> Result<String, UrlError> {
         return Err(UrlError::Path(url.to_owned()));
     }
     Ok(format!("{scheme}://{rest}"))
+}
+
+/// Escapes what follows the scheme of a Unix socket's URL, as Go does. An invalid character in the host stays invalid.
+fn format_socket(rest: &str) -> String {
+    let (socket, suffix) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+    let (host, path) = socket.split_at(socket.find('/').unwrap_or(socket.len()));
+
+    let host = gotext::url::escape(host.as_bytes(), |byte| byte.is_ascii());
+    format!("{host}{}{suffix}", gotext::url::format_path(path))
 }
 
 /// Compares two URL lists as text, ignoring their order.
@@ -355,6 +364,18 @@ mod tests {
         assert_eq!(three.len(), 3);
         assert!(cluster("").is_empty());
         assert_eq!(cluster("a=http://[::1]:2380").to_string(), "a=http://[::1]:2380");
+    }
+
+    #[test]
+    fn the_url_of_a_socket_is_escaped_once() {
+        for (given, expected) in [
+            ("unix:///run/é/peer", "unix:///run/%C3%A9/peer"),
+            ("unixs:///run/a b(%41)", "unixs:///run/a%20b%28A%29"),
+            ("unix://zoë:2380", "unix://zo%C3%AB:2380"),
+            ("unix:///run/a(%41)", "unix:///run/a(%41)"),
+        ] {
+            assert_eq!(parse_urls(&[given, expected]).unwrap(), [expected; 2]);
+        }
     }
 
     #[test]

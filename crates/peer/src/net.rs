@@ -212,7 +212,7 @@ impl Dialer {
                 Box::new(stream)
             }
             Scheme::Unix | Scheme::Unixs => {
-                Box::new(UnixStream::connect(url.authority()).await.map_err(with_context)?)
+                Box::new(UnixStream::connect(url.socket_path()).await.map_err(with_context)?)
             }
         };
         match (&self.security, url.scheme().is_secure()) {

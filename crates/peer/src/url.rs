@@ -1,5 +1,8 @@
 //! Peer URLs, and the selection of the URL to use when a peer has several.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -84,6 +87,11 @@ impl PeerUrl {
         let rest = &self.text[self.authority..];
         let rest = rest.split_once(['?', '#']).map_or(rest, |(before, _)| before);
         rest.rsplit_once('@').map_or(rest, |(_, host)| host)
+    }
+
+    /// Returns the file of a Unix socket.
+    pub(crate) fn socket_path(&self) -> PathBuf {
+        OsString::from_vec(gotext::url::decode(self.authority())).into()
     }
 
     /// Returns the host, without the port or IPv6 brackets.
