@@ -4,7 +4,7 @@
 //! a URL with a password or a signature. This also covers the variables of container images and wrapper scripts.
 
 /// The replacement for a secret value.
-const MASK: &str = "***";
+pub(crate) const MASK: &str = "***";
 
 /// Returns `value`, or a mask if the setting `name` or its value is secret.
 pub fn shown<'a>(name: &str, value: &'a str) -> &'a str {

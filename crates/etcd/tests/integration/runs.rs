@@ -315,6 +315,46 @@ fn a_path_is_a_socket_too_and_an_old_one_goes() {
     assert!(answer.contains("\"health\":\"true\""), "{answer}");
 }
 
+/// The advertised peer URL was escaped, and the one in `--initial-cluster` was not.
+#[test]
+fn members_meet_at_sockets_whose_names_need_escapes() {
+    let dir = Arc::new(tempfile::tempdir().expect("a directory"));
+    let peers = [("a", socket("é")), ("b", socket("日本"))];
+    let cluster = format!("a={},b={}", peers[0].1, peers[1].1);
+
+    let runs = peers.map(|(name, peer)| {
+        let args = [
+            format!("--name={name}"),
+            format!("--listen-client-urls={}", socket(name)),
+            format!("--advertise-client-urls={}", socket(name)),
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={peer}"),
+            format!("--initial-cluster={cluster}"),
+        ];
+        Run::start_in(dir.clone(), name, &[], &args.each_ref().map(String::as_str))
+    });
+    for mut run in runs {
+        run.wait_for("ready to serve client requests");
+    }
+
+    let path = format!("unix://{}/é ü", dir.path().display());
+    let cluster = format!("default={path}");
+    let args =
+        ["--listen-peer-urls", &path, "--initial-advertise-peer-urls", &path, "--initial-cluster", &cluster];
+    Run::member(&[], &args).wait_for("ready to serve client requests");
+}
+
+#[test]
+fn the_password_in_a_peer_url_is_not_logged() {
+    let url = "unix://user:unmistakable@p:0";
+    let cluster = format!("default={url}");
+    let mut run = Run::member(&[], &["--initial-advertise-peer-urls", url, "--initial-cluster", &cluster]);
+    run.wait_for("ready to serve client requests");
+
+    let log = fs::read_to_string(run.dir.path().join(&run.log)).expect("the log");
+    assert!(log.contains("unix://user:***@p:0") && !log.contains("unmistakable"), "{log}");
+}
+
 #[test]
 fn an_address_in_use_ends_the_start() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -11,7 +11,8 @@
 //!
 //! Each process has one logger. Until [`configure`] is called, it writes JSON to stderr at level info. The level can be
 //! changed at any time with [`set_level`], and checking it costs one relaxed atomic load. Each record is formatted in a
-//! thread-local buffer and then written as a whole line under a mutex. Fields of more than 4 KiB are cut.
+//! thread-local buffer and then written as a whole line under a mutex. Fields of more than 4 KiB are cut, and
+//! passwords in URLs are masked.
 //!
 //! After [`prefer_plain`] has been called, terminals receive a human-readable format. Other outputs are not affected.
 //!
@@ -26,6 +27,7 @@ mod encode;
 mod events;
 mod file_url;
 mod journal;
+mod mask;
 mod plain;
 mod report;
 mod rotate;
@@ -48,6 +50,7 @@ use parking_lot::Mutex;
 use encode::{Caller, Record, write_record};
 use sampler::Sampler;
 use sink::Sink;
+use stream::Priority;
 
 pub use capture::{Capture, Captured};
 #[doc(hidden)]
@@ -338,7 +341,7 @@ impl Admitted {
         let Self { level, msg, time } = self;
         if !capture::take(level, "", msg, fields) {
             let caller = Location::caller().into();
-            write_admitted(&Record { level, time, logger: "", caller, msg, fields });
+            write_admitted(&Record { level, time, logger: "", caller, msg, fields }, Priority::Normal);
         }
     }
 }
@@ -352,6 +355,17 @@ pub fn unsampled(level: Level, msg: &'static str, fields: &[Field<'_>]) {
     }
 }
 
+/// Like [`unsampled`], but a flood of other records does not push this one out of the queue of a slow output.
+#[doc(hidden)]
+#[track_caller]
+pub fn protected(level: Level, msg: &'static str, fields: &[Field<'_>]) {
+    if wanted(level) && !capture::take(level, "", msg, fields) {
+        let caller = Location::caller().into();
+        let record = Record { level, time: Timestamp::now(), logger: "", caller, msg, fields };
+        write_admitted(&record, Priority::Protected);
+    }
+}
+
 fn is_admitted(level: Level, msg: &str, time: Timestamp) -> bool {
     let nanos = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
     global().load().sampler.admits(level, msg, nanos)
@@ -360,11 +374,15 @@ fn is_admitted(level: Level, msg: &str, time: Timestamp) -> bool {
 fn write(level: Level, logger: &str, caller: Caller<'_>, msg: &str, fields: &[Field<'_>]) {
     let time = Timestamp::now();
     if !capture::take(level, logger, msg, fields) && is_admitted(level, msg, time) {
-        write_admitted(&Record { level, time, logger, caller, msg, fields });
+        write_admitted(&Record { level, time, logger, caller, msg, fields }, Priority::Normal);
     }
 }
 
-fn write_admitted(record: &Record<'_>) {
+fn write_admitted(record: &Record<'_>, priority: Priority) {
+    let msg = mask::masked_text(record.msg);
+    let fields = mask::masked_fields(record.fields);
+    let record = &Record { msg: &msg, fields: &fields, ..*record };
+
     let msg = cut(record.msg, cut::MAX_FIELD_BYTES);
     let fields = cut::bounded_fields(record);
     let record = &Record { msg: &msg, fields: &fields, ..*record };
@@ -383,6 +401,7 @@ fn write_admitted(record: &Record<'_>) {
         for sink in global.sinks.lock().iter_mut() {
             match sink {
                 Sink::Terminal(terminal) => terminal.write(record, zone()),
+                Sink::Stream(stream) => stream.write_with(line.as_bytes(), priority),
                 // Ignore errors, because there is nowhere to report that the log cannot be written.
                 _ => _ = sink.write(record.level, record.caller, line.as_bytes()),
             }

@@ -3,7 +3,8 @@
 //! While the reader keeps up, the logging thread writes each record itself, so a crash loses nothing. When the
 //! destination is full, records wait in a bounded queue that a background thread drains. When the queue overflows, the
 //! oldest records are dropped and replaced by a record that gives their count. The newest records are kept because they
-//! explain why the process exited, and [`flush`] waits for them.
+//! explain why the process exited, and [`flush`] waits for them. Protected records are dropped last, because any client can
+//! cause a flood of others.
 //!
 //! The file descriptor is not switched to non-blocking mode, because that would also affect other processes that have
 //! inherited it.
@@ -20,6 +21,8 @@ use rustix::io::Errno;
 
 /// The maximum total size of the queued records.
 const QUEUE_BYTES: usize = 256 << 10;
+/// Protected records are safe from others while they take at most this much of the queue.
+const PROTECTED_BYTES: usize = QUEUE_BYTES / 4 * 3;
 /// A flush gives up when the reader has read nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum total duration of a flush.
@@ -48,13 +51,22 @@ enum Kind {
     Terminal,
 }
 
+/// Decides which records a full queue drops first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Priority {
+    Normal,
+    Protected,
+}
+
 #[derive(Default)]
 struct State {
     /// The unwritten end of a record that was only partly written. It is kept outside the queue so that it is never
     /// dropped, which would leave an incomplete line in the output.
     remainder: Vec<u8>,
-    queue: VecDeque<Vec<u8>>,
+    queue: VecDeque<(Vec<u8>, Priority)>,
     queued_bytes: usize,
+    /// The part of `queued_bytes` that protected records take.
+    protected_bytes: usize,
     dropped: u64,
     is_draining: bool,
 }
@@ -83,6 +95,10 @@ impl Stream {
 
     /// Writes or queues one record. A record that the destination refuses with an error is lost.
     pub fn write(self: &Arc<Self>, record: &[u8]) {
+        self.write_with(record, Priority::Normal);
+    }
+
+    pub fn write_with(self: &Arc<Self>, record: &[u8], priority: Priority) {
         if self.kind == Kind::File {
             return write_blocking(self.descriptor.as_fd(), record);
         }
@@ -94,7 +110,7 @@ impl Stream {
             }
             state.remainder = remainder.to_vec();
         } else {
-            state.push(record);
+            state.push(record, priority);
         }
         if !state.is_draining {
             flush_at_exit();
@@ -133,16 +149,34 @@ impl State {
         self.remainder.is_empty() && self.queue.is_empty()
     }
 
-    fn push(&mut self, record: &[u8]) {
-        while self.queued_bytes + record.len() > QUEUE_BYTES
-            && let Some(oldest) = self.queue.pop_front()
-        {
-            self.queued_bytes -= oldest.len();
+    fn push(&mut self, record: &[u8], priority: Priority) {
+        while self.queued_bytes + record.len() > QUEUE_BYTES && self.remove(self.next_to_drop()).is_some() {
             self.dropped += 1;
             super::DROPPED_RECORDS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
+
         self.queued_bytes += record.len();
-        self.queue.push_back(record.to_vec());
+        if priority == Priority::Protected {
+            self.protected_bytes += record.len();
+        }
+        self.queue.push_back((record.to_vec(), priority));
+    }
+
+    fn next_to_drop(&self) -> usize {
+        if self.protected_bytes > PROTECTED_BYTES {
+            return 0;
+        }
+        self.queue.iter().position(|(_, priority)| *priority == Priority::Normal).unwrap_or(0)
+    }
+
+    fn remove(&mut self, position: usize) -> Option<Vec<u8>> {
+        let (record, priority) = self.queue.remove(position)?;
+
+        self.queued_bytes -= record.len();
+        if priority == Priority::Protected {
+            self.protected_bytes -= record.len();
+        }
+        Some(record)
     }
 
     /// Returns the next bytes to write.
@@ -154,7 +188,7 @@ impl State {
             let message = "log records were dropped because the reader of the log output was too slow";
             return Some(super::dropped_line(message, std::mem::take(&mut self.dropped)).into_bytes());
         }
-        self.queue.pop_front().inspect(|record| self.queued_bytes -= record.len())
+        self.remove(0)
     }
 }
 
@@ -254,6 +288,25 @@ mod tests {
             let (reader, writer) = UnixStream::pair().unwrap();
             writer.set_nonblocking(is_nonblocking).unwrap();
             overflow(reader, writer.into(), 100);
+        }
+    }
+
+    #[test]
+    fn a_flood_drops_no_protected_record_within_their_share_of_the_queue() {
+        const RECORD_BYTES: usize = 1024;
+        const SHARE: usize = PROTECTED_BYTES / RECORD_BYTES;
+
+        for count in [1, SHARE, 3 * SHARE] {
+            let mut state = State::default();
+            for (byte, priority, count) in
+                [(b'p', Priority::Protected, count), (b'n', Priority::Normal, 1000)]
+            {
+                (0..count).for_each(|_| state.push(&[byte; RECORD_BYTES], priority));
+            }
+
+            assert_eq!(state.queued_bytes, QUEUE_BYTES);
+            let written = std::iter::from_fn(|| state.pop());
+            assert_eq!(written.filter(|record| record[0] == b'p').count(), count.min(SHARE));
         }
     }
 

@@ -2,14 +2,14 @@
 //!
 //! | Class | Counted per | Burst | Then |
 //! |---|---|---|---|
-//! | Action | IP address and method | 1,000 | One per second |
-//! | Deletion by root | IP address and method | 1,000 | One per second |
-//! | Failure | IP address and method | 1,000 | One per second |
-//! | Interruption | IP address and method | 1,000 | One per second |
+//! | Action | IP address, user and method | 1,000 | One per second |
+//! | Deletion by root | IP address, user and method | 1,000 | One per second |
+//! | Failure | IP address, user and method | 1,000 | One per second |
+//! | Interruption | IP address, user and method | 1,000 | One per second |
 //! | Refusal | IP address | 1 | One per minute |
 //!
-//! So an application that deletes ranges all the time hides neither another machine's deletions nor its own snapshot. Each
-//! class tracks at most 64 sources, and further ones share one limit. Like the log, the limits belong to the process.
+//! So an application that deletes ranges all the time hides neither another user's or machine's deletions nor its
+//! own snapshot. Each class tracks at most 64 sources, and further ones share one limit. Like the log, the limits belong to the process.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -45,22 +45,23 @@ pub(super) enum Class {
 }
 
 /// Returns whether to write a record. If not, it is counted.
-pub(super) fn admit(class: Class, address: Option<SocketAddr>, method: &str) -> bool {
-    let address = address.map(|address| address.ip().to_canonical());
-    let (limiter, method, message) = match class {
+pub(super) fn admit(class: Class, address: Option<SocketAddr>, user: &str, method: &str) -> bool {
+    let (limiter, message) = match class {
         Class::Unlimited => return true,
-        Class::Action => (&ACTIONS, Some(method.to_owned()), "dropped records of client actions"),
-        Class::RootDeletion => {
-            (&ROOT_DELETIONS, Some(method.to_owned()), "dropped records of deletions by root")
-        }
-        Class::Failure => (&FAILURES, Some(method.to_owned()), "dropped records of failed client actions"),
-        Class::Interruption => {
-            (&INTERRUPTIONS, Some(method.to_owned()), "dropped records of interrupted client actions")
-        }
-        Class::Refusal => (&REFUSALS, None, "dropped records of refused client actions"),
+        Class::Action => (&ACTIONS, "dropped records of client actions"),
+        Class::RootDeletion => (&ROOT_DELETIONS, "dropped records of deletions by root"),
+        Class::Failure => (&FAILURES, "dropped records of failed client actions"),
+        Class::Interruption => (&INTERRUPTIONS, "dropped records of interrupted client actions"),
+        Class::Refusal => (&REFUSALS, "dropped records of refused client actions"),
+    };
+    let call = match class {
+        // A refused caller can claim any name.
+        Class::Refusal => None,
+        _ => Some(Call { user: user.to_owned(), method: method.to_owned() }),
     };
 
-    let verdict = limiter.lock().admit(Source::Known { address, method }, Instant::now());
+    let address = address.map(|address| address.ip().to_canonical());
+    let verdict = limiter.lock().admit(Source::Known { address, call }, Instant::now());
     if verdict == Verdict::FirstDropped {
         Report { limiter, message }.write_later();
     }
@@ -88,14 +89,16 @@ impl Drop for Report {
         let dropped = self.limiter.lock().take_dropped();
 
         for (source, count) in dropped {
-            let (remote, method) = match source {
-                Source::Known { address: Some(address), method } => (address.to_string(), method),
-                Source::Known { address: None, method } => (UNIX_SOCKET.to_owned(), method),
+            let (remote, call) = match source {
+                Source::Known { address: Some(address), call } => (address.to_string(), call),
+                Source::Known { address: None, call } => (UNIX_SOCKET.to_owned(), call),
                 Source::Others => ("others".to_owned(), None),
             };
 
             let mut fields: Vec<Field<'_>> = vec![("remote", remote.into()), ("dropped", count.into())];
-            fields.extend(method.map(|method| ("method", method.into())));
+            if let Some(Call { user, method }) = call {
+                fields.extend([("method", method.into()), ("user", super::text(&user))]);
+            }
             log::unsampled(Level::Warn, self.message, &fields);
         }
     }
@@ -103,8 +106,14 @@ impl Drop for Report {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
-    Known { address: Option<IpAddr>, method: Option<String> },
+    Known { address: Option<IpAddr>, call: Option<Call> },
     Others,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Call {
+    user: String,
+    method: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +182,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn source(number: u8) -> Source {
-        Source::Known { address: Some(IpAddr::from([192, 0, 2, number])), method: None }
+        Source::Known { address: Some(IpAddr::from([192, 0, 2, number])), call: None }
     }
 
     fn admitted(limiter: &mut Limiter, sources: impl IntoIterator<Item = u8>, now: Instant) -> usize {

@@ -8,7 +8,7 @@
 //! - An [`Action`] that is dropped still writes its record, because a proposal outlives a call that has timed out.
 //! - Only those actions of an authenticated root that have or may have succeeded bypass the [`limits`]. Its deletions of
 //!   ranges do not, because applications that run as root make them all the time.
-//! - The address is that of the connection, so all clients of a proxy share one limit. `X-Forwarded-For` is ignored,
+//! - The address is that of the connection, so the clients of a proxy share one limit for each user. `X-Forwarded-For` is ignored,
 //!   because any client can set it.
 //!
 //! Administrative methods are wrapped by [`record`] in `dispatch.rs`. Writes of keys are inspected just before they are
@@ -227,7 +227,7 @@ impl Caller {
         let peer = &self.context.peer;
         // The client may append a query to the path.
         let method = self.context.headers.path().split('?').next().unwrap_or_default();
-        if !log::wanted(level) || !limits::admit(class, peer.address, method) {
+        if !log::wanted(level) || !limits::admit(class, peer.address, &self.user, method) {
             return;
         }
 
@@ -243,7 +243,11 @@ impl Caller {
             ("target", target.to_value()),
             ("result", text(result)),
         ];
-        log::unsampled(level, message, &fields);
+        match class {
+            Class::Unlimited | Class::Action | Class::RootDeletion => log::protected(level, message, &fields),
+            // A caller without any permission can cause these.
+            Class::Failure | Class::Interruption | Class::Refusal => log::unsampled(level, message, &fields),
+        }
     }
 }
 
