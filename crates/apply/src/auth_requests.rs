@@ -190,6 +190,9 @@ impl Applier {
         if let Some(add) = &request.auth_user_add {
             shared.note_added_user(&add.name, auth.revision());
         }
+        if let Some(change) = &request.auth_user_change_password {
+            shared.note_changed_password(&change.name, auth.revision());
+        }
         shared.publish(auth);
         if let Some(delete) = &request.auth_user_delete {
             shared.note_deleted_user(&delete.name);

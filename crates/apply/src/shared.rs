@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
-use auth::{AuthStore, Tokens};
+use auth::{AuthStore, Identity, Tokens};
 use bytes::Bytes;
 use lease::Lessor;
 use membership::Cluster;
@@ -51,7 +51,7 @@ impl Shared {
     /// Sets the users and roles, and this member's token provider. If this is never called, authentication is disabled
     /// and there are no users.
     pub fn with_auth(mut self, store: AuthStore, tokens: Tokens) -> Self {
-        self.auth = Auth { tokens, ..Auth::default() };
+        self.auth = Auth { tokens, loaded_at: store.revision(), ..Auth::default() };
         self.auth.publish(store);
         self
     }
@@ -137,6 +137,10 @@ pub struct Auth {
     store: RwLock<Arc<AuthStore>>,
     /// The auth revision at which each existing user was added, if this process has applied that entry.
     added_at: Mutex<BTreeMap<Bytes, u64>>,
+    /// Likewise for the last change of each existing user's password.
+    password_changed_at: Mutex<BTreeMap<Bytes, u64>>,
+    /// The auth revision at startup. The store does not show when earlier changes were made.
+    loaded_at: u64,
     /// The token provider.
     pub tokens: Tokens,
 }
@@ -151,6 +155,8 @@ impl Default for Auth {
             generation: AtomicU64::new(0),
             store: RwLock::default(),
             added_at: Mutex::default(),
+            password_changed_at: Mutex::default(),
+            loaded_at: 0,
             tokens: Tokens::default(),
         };
         auth.publish(store);
@@ -185,6 +191,24 @@ impl Auth {
         self.added_at.lock().get(username.as_bytes()).is_some_and(|added_at| *added_at > revision)
     }
 
+    /// Returns whether the user may have been deleted, or given another password, since this login.
+    pub fn is_superseded(&self, login: &Identity) -> bool {
+        let Identity { username, revision } = login;
+        if *revision >= self.revision() {
+            return false;
+        }
+
+        *revision < self.loaded_at
+            || self.store().user(username).is_none()
+            || self.was_added_after(username, *revision)
+            || self.password_changed_at.lock().get(username.as_bytes()).is_some_and(|at| at > revision)
+    }
+
+    /// Call this before publishing the store that has the new password.
+    pub(crate) fn note_changed_password(&self, username: &[u8], revision: u64) {
+        self.password_changed_at.lock().insert(Bytes::copy_from_slice(username), revision);
+    }
+
     /// Call this before publishing the store that has the new user.
     pub(crate) fn note_added_user(&self, username: &[u8], revision: u64) {
         self.added_at.lock().insert(Bytes::copy_from_slice(username), revision);
@@ -192,6 +216,7 @@ impl Auth {
 
     pub(crate) fn note_deleted_user(&self, username: &[u8]) {
         self.added_at.lock().remove(username);
+        self.password_changed_at.lock().remove(username);
     }
 
     /// Publishes the store of a snapshot. A user with another password may have been deleted and added in the entries that

@@ -40,13 +40,20 @@ pub async fn identity<M: Member>(member: &M, context: &CallContext) -> Result<Op
 
 /// Returns the user that a token belongs to.
 pub async fn identify<M: Member>(member: &M, token: &str) -> Result<Identity, Error> {
-    owner_of(member, token).await?.ok_or_else(|| {
+    let Some(who) = owner_of(member, token).await? else {
         tracing::warn!("token-fingerprint" = tokens::fingerprint(token), "invalid auth token");
-        Error::InvalidAuthToken
-    })
+        return Err(Error::InvalidAuthToken);
+    };
+
+    // A JWT cannot be forgotten like a simple token. etcd gives this error too, but only for requests on keys.
+    let auth = member.shared().auth();
+    if matches!(auth.tokens, Tokens::Jwt(_)) && auth.is_superseded(&who) {
+        return Err(Error::AuthOldRevision);
+    }
+    Ok(who)
 }
 
-/// Like [`identify`], but returns `None` for an invalid token, and logs nothing.
+/// Like [`identify`], but returns `None` for an invalid token, logs nothing, and accepts a superseded JWT.
 pub(super) async fn owner_of<M: Member>(member: &M, token: &str) -> Result<Option<Identity>, Error> {
     let auth = member.shared().auth();
     if let Tokens::Simple(_) = auth.tokens {

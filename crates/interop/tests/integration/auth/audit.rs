@@ -354,6 +354,72 @@ fn deletions_by_root_are_limited_and_hide_no_other_action() -> anyhow::Result<()
     Ok(())
 }
 
+/// Applications behind one address shared a limit, so a busy one hid the deletions of the others.
+#[test]
+fn deletions_by_one_user_hide_none_by_another() -> anyhow::Result<()> {
+    let member = start(&[])?;
+    enable_auth(&member)?;
+    let root = log_in(&member, "root")?;
+    call(&member, &root, "auth/user/add", json!({"name": "other", "password": "the-password"}))?;
+    call(&member, &root, "auth/user/grant", json!({"user": "other", "role": "app"}))?;
+
+    let prefixes = Vec::from_iter((0..100).map(|number| format!("/app/{number:02}")));
+    let puts = Vec::from_iter(prefixes.iter().map(|prefix| json!({"request_put": put(prefix)})));
+    let deletion = |prefix: &String| json!({"request_delete_range": range(prefix, &format!("{prefix}~"))});
+    let deletions = Vec::from_iter(prefixes.iter().map(deletion));
+
+    for (user, rounds, expected) in
+        [("root", 12, 1000..1200), ("admin", 1, 100..101), ("tenant", 12, 1000..1200), ("other", 1, 100..101)]
+    {
+        let token = log_in(&member, user)?;
+        for operations in [&puts, &deletions].repeat(rounds) {
+            call(&member, &token, "kv/txn", json!({"success": operations}))?;
+        }
+
+        let records = actions(&member, "/Txn");
+        let count = records.as_array().into_iter().flatten().filter(|record| record[0] == user).count();
+        assert!(expected.contains(&count), "{user}: {count}");
+    }
+    Ok(())
+}
+
+/// A JWT of an administrator outlived its password, and could create another administrator.
+#[test]
+fn a_signed_token_ends_with_its_password_or_its_user() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let key = dir.path().join("key");
+    std::fs::write(&key, "a secret that signs the tokens")?;
+    let mut member = start(&[&format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display())])?;
+    enable_auth(&member)?;
+    let (root, admin) = (log_in(&member, "root")?, log_in(&member, "admin")?);
+    let check_ended = |member: &Member, token: &str| {
+        for (path, body) in [("auth/role/add", json!({"name": "mine"})), ("lease/grant", json!({"TTL": 9}))] {
+            let answer = String::from_utf8(send(member, token, path, body)?.1)?;
+            ensure!(answer.contains("revision of auth store is old"), "{path}: {answer}");
+        }
+        Ok(())
+    };
+
+    // Root's token stays usable throughout, as scripts expect.
+    let account = json!({"name": "admin", "password": "the-password"});
+    call(&member, &root, "auth/user/changepw", account.clone())?;
+    check_ended(&member, &admin)?;
+
+    let admin = log_in(&member, "admin")?;
+    call(&member, &admin, "auth/user/delete", json!({"name": "admin"}))?;
+    check_ended(&member, &admin)?;
+
+    call(&member, &root, "auth/user/add", account)?;
+    call(&member, &root, "auth/user/grant", json!({"user": "admin", "role": "root"}))?;
+    check_ended(&member, &admin)?;
+
+    let current = log_in(&member, "admin")?;
+    member.stop()?;
+    member.run()?;
+    check_ended(&member, &admin)?;
+    call(&member, &current, "auth/role/add", json!({"name": "mine"})).map(drop)
+}
+
 /// A token from before a change of users took the one refusal that is recorded for its address in a minute.
 #[test]
 fn an_outdated_token_is_no_refusal() -> anyhow::Result<()> {

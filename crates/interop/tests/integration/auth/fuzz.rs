@@ -484,6 +484,7 @@ fn compare(args: &[&str], seed_offset: u64) -> anyhow::Result<()> {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let cases = number("RETCD_AUTH_CASES").map_or(DEFAULT_CASES, |cases| cases as usize) / 2;
     let seed = number("RETCD_AUTH_SEED").unwrap_or(1) + seed_offset;
+    let has_signed_tokens = args.iter().any(|arg| arg.starts_with("jwt,"));
     block_on(async {
         let servers = [Server::start(&subject(), args).await?, Server::start(&oracle(), args).await?];
         let mut dice = Dice(seed);
@@ -524,6 +525,14 @@ fn compare(args: &[&str], seed_offset: u64) -> anyhow::Result<()> {
             .await;
             if let Some(Tokens(tokens)) = tokens {
                 LAST.set(tokens);
+            }
+            // K340: only etcd still accepts such a JWT, so the servers' users would begin to differ.
+            if let Case::UserDelete(user) | Case::ChangePassword(user) = &case
+                && has_signed_tokens
+                && etcd.is_ok()
+                && let Some(position) = USERS.iter().position(|name| name == user)
+            {
+                LAST.with_borrow_mut(|last| last[position] = [None, None]);
             }
             if retcd != etcd {
                 ensure!(
