@@ -30,4 +30,5 @@ pub use directory::{Directory, Overrides, State};
 pub use lost_entries::LostEntries;
 pub use notice::{Notice, REGROW, REPLACE};
 pub use origin::Origin;
+pub use recovered::is_recently_recovered;
 pub use survey::{await_peers, check, predict_refusal};

@@ -1,10 +1,13 @@
-//! The empty file `member/recovered`, which records that this member's data were once restored or forced.
+//! The empty file `member/recovered`, whose modification time records when this member's data were restored or forced.
 //!
 //! The former cluster can have the same IDs, and its leader can still count on entries that this member acknowledged there.
-//! Its heartbeat looks like a loss of entries, but no later leader will bring those entries. Nothing shows when that
-//! cluster is gone, so the file stays. etcd ignores it.
+//! Its heartbeat looks like a loss of entries, but no later leader will bring those entries, so abstaining would block the
+//! recovery. Only a leader from before the recovery counts on them, and it steps down without a quorum. So the file is
+//! ignored after [`FORMER_LEADER_TIMEOUT`]. etcd ignores it too.
 
+use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use env::{Disk, small_file};
 
@@ -12,20 +15,25 @@ use super::{Directory, State};
 use crate::log;
 
 const FILE_NAME: &str = "recovered";
+/// How long after a recovery a paused or partitioned leader of the former cluster is expected to return.
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_hours(24);
 
 impl Directory {
-    /// Returns whether the data were restored or forced, now or earlier, and stores that for later starts.
-    pub fn record_recovery(&self, disk: &dyn Disk, member_dir: &Path) -> bool {
-        let path = member_dir.join(FILE_NAME);
-        match self.state {
-            State::New | State::Continued => !matches!(disk.exists(&path), Ok(false)),
-            State::Restored | State::Forced => {
-                if let Err(error) = small_file::replace(disk, &path, b"") {
-                    log::warn!("failed to create member/recovered", "error" => error.to_string());
-                }
-                true
-            }
+    /// Writes the file if the data have just been restored or forced.
+    pub fn record_recovery(&self, disk: &dyn Disk, member_dir: &Path) {
+        if matches!(self.state, State::Restored | State::Forced)
+            && let Err(error) = small_file::replace(disk, &member_dir.join(FILE_NAME), b"")
+        {
+            log::warn!("failed to create member/recovered", "error" => error.to_string());
         }
+    }
+}
+
+/// Returns whether a leader of the former cluster may still reach this member.
+pub fn is_recently_recovered(member_dir: &Path) -> bool {
+    match std::fs::metadata(member_dir.join(FILE_NAME)).and_then(|file| file.modified()) {
+        Ok(recovered) => recovered.elapsed().unwrap_or_default() < FORMER_LEADER_TIMEOUT,
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
     }
 }
 
@@ -42,7 +50,8 @@ mod tests {
 
             for state in [first, State::Continued, State::Continued] {
                 let directory = Directory { state, ..Directory::default() };
-                assert_eq!(directory.record_recovery(&disk, dir), is_recovered, "{first:?}");
+                directory.record_recovery(&disk, dir);
+                assert_eq!(disk.exists(&dir.join(FILE_NAME)).unwrap(), is_recovered, "{first:?}");
             }
         }
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use apply::FatalApplyError;
 use backend::{Backend, RaftHandle};
 use consensus::StepError;
-use datadir::admission::LostEntries;
+use datadir::admission::{LostEntries, is_recently_recovered};
 use env::Random;
 use env::real::OsRandom;
 use member::machine::{Action, Actions, Event, Facts};
@@ -57,8 +57,6 @@ pub struct RaftThread {
     /// Counts the queued peer messages.
     pub inbox: Arc<Inbox>,
     pub(crate) leader_priority: u32,
-    /// Whether the data were ever restored or forced.
-    pub(crate) is_recovered: bool,
     /// Holds the stored membership.
     pub(crate) shared: Arc<apply::Shared>,
     pub(crate) catch_up: CatchUpHandle,
@@ -84,7 +82,6 @@ impl RaftThread {
             transport: self.transport,
             inbox: self.inbox,
             leader_priority: self.leader_priority,
-            is_recovered: self.is_recovered,
             shared: self.shared,
             catch_up: self.catch_up,
             heartbeat: self.heartbeat,
@@ -119,7 +116,6 @@ struct RaftLoop {
     transport: peer::Transport,
     inbox: Arc<Inbox>,
     leader_priority: u32,
-    is_recovered: bool,
     shared: Arc<apply::Shared>,
     catch_up: CatchUpHandle,
     heartbeat: Duration,
@@ -455,9 +451,9 @@ impl RaftLoop {
         let Some(leader) = self.member.loss_shown_by() else { return };
 
         // Nothing tells the former cluster's leader from the restored member that has its ID.
-        if self.is_recovered {
+        if is_recently_recovered(member_dir) {
             log::warn!(
-                "this member's data were once restored or forced; if that leader belongs to the former cluster, stop it",
+                "this member's data were restored or forced within the last day; if that leader belongs to the former cluster, stop it",
                 "leader-member-id" => leader);
             return;
         }

@@ -366,6 +366,7 @@ fn assemble(
     let apply = ApplyThread { machine: machine.clone(), work: work.apply };
 
     // The Raft thread.
+    directory.record_recovery(&*common.disk, &setup.member_dir());
     parts.member.configure(raft_settings(&common, options, &directory, &node, &workers));
     let (catch_up, catch_up_thread) = CatchUpHandle::new(common.clone(), setup, parts.backend.clone());
     let raft = RaftThread {
@@ -378,7 +379,6 @@ fn assemble(
         transport: peers.transport.clone(),
         inbox: peers.inbox.clone(),
         leader_priority: options.leader_priority,
-        is_recovered: directory.record_recovery(&*common.disk, &setup.member_dir()),
         shared: parts.shared.clone(),
         heartbeat: setup.heartbeat,
         common: common.clone(),

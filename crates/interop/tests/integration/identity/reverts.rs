@@ -43,6 +43,25 @@ fn a_reverted_member_catches_up_from_the_next_etcd_leader() -> anyhow::Result<()
     cluster.move_leader(2)
 }
 
+/// A member that had ever been restored kept voting after a revert, and could help to lose acknowledged writes.
+#[test]
+fn a_restore_suspends_the_abstention_only_for_a_day() -> anyhow::Result<()> {
+    let mut cluster = with_reverted_follower(&subject())?;
+    let follower = &mut cluster.members[2];
+    let record = follower.data_dir().join("member/lost-entries");
+    let recovered = std::fs::File::create(follower.data_dir().join("member/recovered"))?;
+
+    for (hours_ago, abstains) in [(25, true), (9000, true), (23, false)] {
+        std::fs::remove_file(&record)?;
+        recovered.set_modified(std::time::SystemTime::now() - std::time::Duration::from_hours(hours_ago))?;
+
+        follower.spawn()?;
+        ends_with(follower, &["truncated or lost?"])?;
+        ensure!(record.exists() == abstains, "restored {hours_ago} hours ago");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_member_that_was_reverted_too_early_does_not_undo_the_rollback() -> anyhow::Result<()> {
     let mut cluster = with_reverted_follower(&subject())?;
