@@ -190,16 +190,8 @@ pub static WATCH_FLAGS: &[FlagSpec] = &[
         Kind::Bool,
         "print periodic progress notifications while there are no events",
     ),
-    FlagSpec::new(
-        "filter-put",
-        Kind::Bool,
-        "drop PUT events. Deprecated: --filter-put=false drops DELETE events; use --filter-delete",
-    ),
-    FlagSpec::new(
-        "filter-delete",
-        Kind::Bool,
-        "drop DELETE events. Deprecated: --filter-delete=false drops PUT events; use --filter-put",
-    ),
+    FlagSpec::new("filter-put", Kind::Bool, "drop PUT events"),
+    FlagSpec::new("filter-delete", Kind::Bool, "drop DELETE events"),
 ];
 
 const GET: Command =

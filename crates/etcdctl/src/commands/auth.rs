@@ -4,6 +4,8 @@ use bytes::Bytes;
 use client::proto::authpb::permission::Type as PermissionType;
 use client::proto::authpb::{Permission, UserAddOptions};
 use client::proto::etcdserverpb as pb;
+use env::Random as _;
+use env::real::OsRandom;
 use gotext::{quote, shell_word};
 
 use crate::advice;
@@ -66,19 +68,25 @@ pub async fn user_add(session: &mut Session) -> Result<(), Failure> {
         None => (args[0].clone(), new_password(session, &args[0])?),
     };
     let (settings, client) = session.open().await?;
-    let accepts_empty_password = password.is_empty() && !no_password;
+
+    // Anyone could log in with an empty password. The option `no_password` would rule out setting one later.
+    let is_empty = password.is_empty() && !no_password;
+    let password = if is_empty { unknown_password() } else { password };
     let options = Some(UserAddOptions { no_password });
     let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
     let response = settings.limited_if_asked(&client).manage(request).await?;
 
-    if accepts_empty_password {
+    if is_empty {
         advice::say(&format!(
-            "warning: the password is empty, so anyone can log in as {}. Set one with `etcdctl user passwd`. \
-             To create a user who cannot log in with a password, pass --no-password",
+            "warning: the password is empty, so {} cannot log in with a password. Set one with `etcdctl user passwd`",
             quote(&name)
         ));
     }
     session.print(&settings, Answer::UserAdd(&name, &response))
+}
+
+fn unknown_password() -> String {
+    format!("{:016x}{:016x}", OsRandom.next_u64(), OsRandom.next_u64())
 }
 
 pub async fn user_passwd(session: &mut Session) -> Result<(), Failure> {

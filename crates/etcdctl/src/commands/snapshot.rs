@@ -11,7 +11,7 @@ use std::time::Instant;
 use client::proto::etcdserverpb as pb;
 use client::{Client, Snapshot};
 use etcdutl::flushing_writer::FlushingWriter;
-use gotext::GoDuration;
+use gotext::{GoDuration, shell_word};
 use types::os_reason;
 
 use super::endpoint::ask_each;
@@ -62,13 +62,26 @@ async fn of_one_member(settings: Settings) -> Result<Settings, Failure> {
     let Some(endpoint) = newest(&answers)? else {
         return Err(failed(unanswered.into_iter().next().map(|(_, error)| error).unwrap_or_default()));
     };
+    if !is_current(&answers, endpoint) {
+        return Err(failed(format!(
+            "{endpoint} has no leader, so its snapshot may lack recent writes. To save it anyway, repeat the command \
+             with only this endpoint: --endpoints={}",
+            shell_word(endpoint)
+        )));
+    }
+
     for (silent, error) in &unanswered {
         eprintln!("Warning: {silent} did not answer ({error}); saving the snapshot of {endpoint}");
     }
-    if answers.iter().any(|(chosen, status)| chosen == endpoint && status.leader == 0) {
-        eprintln!("Warning: {endpoint} has no leader, so its snapshot may lack recent writes");
-    }
     Ok(settings.only(endpoint))
+}
+
+/// Returns whether `endpoint` has a leader, or has applied as much as a member that has one.
+fn is_current(answers: &[(String, pb::StatusResponse)], endpoint: &str) -> bool {
+    let with_leader = || answers.iter().filter(|(_, status)| status.leader != 0);
+    let mut chosen = answers.iter().filter(|(name, _)| name == endpoint);
+
+    chosen.any(|(_, own)| with_leader().any(|(_, other)| other.raft_applied_index <= own.raft_applied_index))
 }
 
 /// Returns whether the member that sent `status` has a CORRUPT alarm raised against it.
@@ -234,6 +247,24 @@ fn sync_directory(path: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A backup job succeeded for as long as it reached only members that were cut off.
+    #[test]
+    fn a_member_without_a_leader_is_not_chosen_unless_it_is_up_to_date() {
+        let answer = |endpoint: &str, leader, raft_applied_index| {
+            (endpoint.to_owned(), pb::StatusResponse { leader, raft_applied_index, ..Default::default() })
+        };
+
+        for (answers, expected) in [
+            (vec![answer("a", 0, 9)], false),
+            (vec![answer("a", 0, 9), answer("b", 0, 7)], false),
+            (vec![answer("a", 0, 9), answer("learner", 1, 12)], false),
+            (vec![answer("a", 0, 9), answer("b", 1, 9)], true),
+            (vec![answer("a", 1, 9), answer("learner", 1, 12)], true),
+        ] {
+            assert_eq!(is_current(&answers, "a"), expected, "{answers:?}");
+        }
+    }
 
     /// Backup scripts list all members, because one of them may be down.
     #[test]

@@ -74,10 +74,10 @@ impl Plan {
         let key = self.keys.first().ok_or_else(|| Failure::arguments(BAD_COUNT))?.clone();
         let prefix = flags.bool("prefix");
         if self.keys.len() > 2 {
-            eprintln!(
-                "Warning: only {} is watched, and the other arguments are ignored. To run a command for each event, put -- before the command",
-                quote(&key)
-            );
+            return Err(Failure::arguments(format!(
+                "{BAD_COUNT} (a watch takes a key and an optional range end). To watch several keys, use --prefix or \
+                 --interactive. To run a command for each event, put -- before the command"
+            )));
         }
         let (key, range_end) = match &self.keys[..] {
             [_, _] if prefix => {
@@ -100,7 +100,7 @@ impl Plan {
 }
 
 /// Returns the event filters selected by `--filter-put` and `--filter-delete`. A flag set to `true` drops events of its
-/// type. A flag explicitly set to `false` shows only events of its type, which is deprecated.
+/// type. Some guides say that one flag set to `false` shows only events of its type, so that is refused as ambiguous.
 fn filters(flags: &Flags) -> Result<Vec<FilterType>, Failure> {
     let (put, delete) = (flags.given_bool("filter-put"), flags.given_bool("filter-delete"));
     match (put, delete) {
@@ -110,18 +110,12 @@ fn filters(flags: &Flags) -> Result<Vec<FilterType>, Failure> {
         (None, None) | (Some(false), Some(false)) => Ok(vec![]),
         (Some(true), _) => Ok(vec![FilterType::Noput]),
         (_, Some(true)) => Ok(vec![FilterType::Nodelete]),
-        (None, Some(false)) => {
-            eprintln!(
-                "Warning: --filter-delete=false drops all PUT events, and is deprecated. Omit it to see all events, or use --filter-put."
-            );
-            Ok(vec![FilterType::Noput])
-        }
-        (Some(false), None) => {
-            eprintln!(
-                "Warning: --filter-put=false drops all DELETE events, and is deprecated. Omit it to see all events, or use --filter-delete."
-            );
-            Ok(vec![FilterType::Nodelete])
-        }
+        (None, Some(false)) => Err(Failure::arguments(
+            "--filter-delete=false is ambiguous: omit it to see all events, or use --filter-put to see only DELETE events",
+        )),
+        (Some(false), None) => Err(Failure::arguments(
+            "--filter-put=false is ambiguous: omit it to see all events, or use --filter-delete to see only PUT events",
+        )),
     }
 }
 
@@ -305,7 +299,9 @@ mod tests {
         };
         let watch = request("a --prefix --rev 5 --prev-kv").unwrap();
         assert_eq!((&watch.range_end[..], watch.start_revision, watch.prev_kv), (&b"b"[..], 5, true));
-        assert_eq!(request("a b c").unwrap().range_end, "");
+        for text in ["a b c", "a --prefix echo changed", "a b c -- echo"] {
+            assert!(request(text).unwrap_err().text.unwrap().starts_with(BAD_COUNT), "{text}");
+        }
         assert_eq!(
             request("--prefix x y").unwrap_err().text.unwrap(),
             "`range_end` and `--prefix` are mutually exclusive"
@@ -326,8 +322,8 @@ mod tests {
         assert_eq!(filters(""), Ok(vec![]));
         assert_eq!(filters("--filter-put"), drop_puts);
         assert_eq!(filters("--filter-delete"), drop_deletes);
-        assert_eq!(filters("--filter-put=false"), drop_deletes);
-        assert_eq!(filters("--filter-delete=false"), drop_puts);
+        assert!(filters("--filter-put=false").unwrap_err().contains("use --filter-delete"));
+        assert!(filters("--filter-delete=false").unwrap_err().contains("use --filter-put"));
         assert_eq!(filters("--filter-put --filter-delete=f"), drop_puts);
         assert_eq!(filters("--filter-put=0 --filter-delete"), drop_deletes);
         assert_eq!(filters("--filter-put=false --filter-delete=false"), Ok(vec![]));

@@ -23,12 +23,10 @@ fn app_config(program: &Program) -> anyhow::Result<Member> {
 /// Checks whether puts and deletes are shown, for all nine combinations of the filter flags.
 #[test]
 fn watch_filters_show_what_the_guides_say() -> anyhow::Result<()> {
-    let rows: [(&[&str], bool, bool); 8] = [
+    let rows: [(&[&str], bool, bool); 6] = [
         (&[], true, true),
         (&["--filter-put"], false, true),
         (&["--filter-delete=true"], true, false),
-        (&["--filter-put=false"], true, false),
-        (&["--filter-delete=false"], false, true),
         (&["--filter-put=t", "--filter-delete=0"], false, true),
         (&["--filter-put=f", "--filter-delete=1"], true, false),
         (&["--filter-put=false", "--filter-delete=false"], true, true),
@@ -46,8 +44,10 @@ fn watch_filters_show_what_the_guides_say() -> anyhow::Result<()> {
             let ran = tool.run_until(&["watch", "-i"], &line, Until::Lines(lines))?;
             let kinds = (ran.stdout.contains("PUT"), ran.stdout.contains("DELETE"));
             ensure!(kinds == (puts, deletions), "-i {flags:?}: {ran:?}");
-            let is_deprecated = matches!(flags, [flag] if flag.ends_with("=false"));
-            ensure!(ran.stderr.contains("deprecated") == is_deprecated, "-i {flags:?}: {ran:?}");
+        }
+        for flag in ["--filter-put=false", "--filter-delete=false"] {
+            let ran = tool.run(&["watch", "k", flag])?;
+            ensure!(ran.code == 128 && ran.stderr.contains("is ambiguous"), "{ran:?}");
         }
         let ran = tool.run(&["watch", "k", "--filter-put", "--filter-delete"])?;
         let expected = "Error: --filter-put and --filter-delete cannot be set at the same time";

@@ -25,6 +25,35 @@ fn an_unreadable_password_is_refused_and_an_empty_one_is_reported() -> anyhow::R
     Ok(())
 }
 
+/// A script with an unset variable created a user as whom anybody could log in.
+#[test]
+fn an_empty_password_opens_no_login() -> anyhow::Result<()> {
+    let member = Member::start(&subject_as("3.7"), &["--bcrypt-cost=4"])?;
+    let tool = tool(member.client_url());
+    let logs_in = |name: &str, password: &str| {
+        let body = serde_json::json!({"name": name, "password": password}).to_string();
+        let answer =
+            interop::http::request(&member.authority(), "POST", "/v3/auth/authenticate", &[], &body)?;
+        anyhow::Ok(answer.status == 200)
+    };
+
+    tool.run(&["user", "add", "root:secret"])?.success()?;
+    tool.run(&["user", "add", "colon:"])?.success()?;
+    for (name, input) in [("line", "\n"), ("spaces", "  \r\n"), ("nothing", "")] {
+        tool.run_with(&["user", "add", name, "--interactive=false"], &[], input.as_bytes())?.success()?;
+    }
+    tool.run(&["user", "grant-role", "root", "root"])?.success()?;
+    tool.run(&["auth", "enable"])?.success()?;
+
+    for name in ["colon", "line", "spaces", "nothing"] {
+        ensure!(!logs_in(name, "")?, "{name}");
+    }
+    tool.run_with(&["--user=root:secret", "user", "passwd", "line", "--interactive=false"], &[], b"new\n")?
+        .success()?;
+    ensure!(logs_in("line", "new")?);
+    Ok(())
+}
+
 #[test]
 fn a_permission_that_was_not_lowered_is_an_error_with_a_remedy() -> anyhow::Result<()> {
     let member = Member::start(&subject_as("3.7"), &[])?;
