@@ -197,6 +197,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.subject }} ({{ $labels.kind }}) in {{ $labels.file }} is about to expire, or has expired"
+      - alert: EtcdClientHandshakesFail
+        expr: increase(retcd_tls_client_handshakes_rejected_total{job=~".*etcd.*"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: TLS handshakes of clients keep failing; search its log for rejected connection"
 
   # These alerts apply only to members with --backup-url.
   - name: etcd-backup

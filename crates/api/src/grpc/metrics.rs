@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use telemetry::metrics::grpc;
 use telemetry::metrics::kinds::Histogram;
 
+use super::handshakes::Handshakes;
 use super::message::PREFIX_LEN;
 use super::status::Code;
 
@@ -77,15 +78,17 @@ pub struct Shard {
     bytes: [AtomicU64; 2],
     /// One duration histogram per method, or empty if durations are not recorded.
     times: Box<[[AtomicU64; SUM + 1]]>,
+    pub(super) handshakes: Arc<Handshakes>,
 }
 
 impl Shard {
-    fn new(methods: usize, timed: bool) -> Self {
+    fn new(methods: usize, timed: bool, handshakes: Arc<Handshakes>) -> Self {
         let times = if timed { methods } else { 0 };
         Self {
             cells: (0..methods).map(|_| [const { AtomicU64::new(0) }; CELLS]).collect(),
             bytes: Default::default(),
             times: (0..times).map(|_| [const { AtomicU64::new(0) }; SUM + 1]).collect(),
+            handshakes,
         }
     }
 
@@ -178,12 +181,13 @@ pub struct Metrics {
     methods: &'static [MethodInfo],
     timed: bool,
     shards: Arc<Mutex<Vec<Arc<Shard>>>>,
+    handshakes: Arc<Handshakes>,
 }
 
 impl Metrics {
     /// Creates counters for a table of methods.
     pub fn new(methods: &'static [MethodInfo]) -> Self {
-        Self { methods, timed: false, shards: Arc::default() }
+        Self { methods, timed: false, shards: Arc::default(), handshakes: Arc::default() }
     }
 
     /// Enables or disables recording of call durations (`--metrics extensive`). Call this before serving starts.
@@ -193,9 +197,14 @@ impl Metrics {
 
     /// Creates and registers the set of counters (a shard) for one more worker thread.
     pub(crate) fn shard(&self) -> Arc<Shard> {
-        let shard = Arc::new(Shard::new(self.methods.len(), self.timed));
+        let shard = Arc::new(Shard::new(self.methods.len(), self.timed, self.handshakes.clone()));
         self.shards.lock().push(shard.clone());
         shard
+    }
+
+    /// Returns what the TLS listeners have seen of their clients.
+    pub fn handshakes(&self) -> &Handshakes {
+        &self.handshakes
     }
 
     /// Returns the total bytes of the messages received and of those sent, excluding their prefixes.

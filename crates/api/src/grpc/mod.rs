@@ -39,6 +39,7 @@ mod caller;
 mod connection;
 mod half_closed;
 mod handle;
+mod handshakes;
 mod inner;
 mod keepalive;
 mod leftover;
@@ -73,6 +74,7 @@ pub(crate) use call::{Measure, unmeasured};
 pub use caller::Caller;
 pub(crate) use half_closed::ClientEof;
 pub(crate) use handle::ConnectionHandle;
+pub use handshakes::Handshakes;
 pub(crate) use inner::InnerPieces;
 #[cfg(test)]
 pub(crate) use inner::loopback;

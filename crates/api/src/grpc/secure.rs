@@ -55,9 +55,16 @@ pub(crate) async fn serve_secure<S: Service>(
         Some(Ok((stream, identity))) => {
             peer.secure = true;
             peer.common_name = identity.certificate.then_some(identity.common_name);
+
+            let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let certificate = presented.and_then(|der| tls::CertificateInfo::of(der).ok());
+            let _listed = certificate.map(|certificate| metrics.handshakes.list(certificate));
             serve_connection(stream, peer, service, options, metrics, ticket).await;
         }
         Some(Err(rejected)) => {
+            if !rejected.is_silent {
+                metrics.handshakes.count_rejection();
+            }
             let remote = peer.address.map(|address| address.to_string()).unwrap_or_default();
             (security.on_rejected)(&remote, &rejected);
         }

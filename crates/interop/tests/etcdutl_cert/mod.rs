@@ -113,6 +113,43 @@ fn a_revocation_needs_no_restart_and_covers_the_certificate_before_a_renewal() -
     expect("200 000 000 ")
 }
 
+/// A client that still used its certificate from before a rotation was cut off, and no metric showed it.
+#[test]
+fn metrics_show_rejected_handshakes_and_the_expiry_of_a_connected_client() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&[&subject()])?;
+    let metric = |series: &str| {
+        let address = format!("127.0.0.1:{}", cluster.client_ports[0] + 2);
+        let page = String::from_utf8(interop::http::request(&address, "GET", "/metrics", &[], "")?.body)?;
+        anyhow::Ok(page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse::<f64>().ok()))
+    };
+    let rejected = || metric("retcd_tls_client_handshakes_rejected_total");
+    let expiry = || metric(r#"retcd_tls_client_not_after_timestamp_seconds{subject="app"}"#);
+    let url = format!("https://127.0.0.1:{}", cluster.client_ports[0]);
+
+    ensure!(rejected()? == Some(0.0));
+    cluster.shell(&format!(
+        "$ETCDUTL cert create old --initial-cluster m0=https://127.0.0.1:2380
+         for flags in '' '--cert old/admin/client.crt --key old/admin/client.key'; do
+             if curl -fs --noproxy '*' --cacert certs/admin/ca.crt $flags {url}/version; then exit 1; fi
+         done"
+    ))?;
+    eventually("both are counted", || Ok(rejected()? == Some(2.0)))?;
+
+    cluster.shell("$ETCDUTL cert add-client certs app --days 3")?;
+    let file = |name: &str| cluster.path("app").join(name).display().to_string();
+    let not_after = tls::CertificateInfo::of_file(&file("client.crt"))?.not_after as f64;
+    let mut client = Command::new(retcd_binary("etcdctl"))
+        .args(["--endpoints", &url, "--cacert", &file("ca.crt"), "--cert", &file("client.crt")])
+        .args(["--key", &file("client.key"), "watch", "k"])
+        .spawn()?;
+    let is_listed = eventually("the client is listed", || Ok(expiry()? == Some(not_after)));
+    client.kill()?;
+    client.wait()?;
+
+    is_listed?;
+    eventually("the client is no longer listed", || Ok(expiry()?.is_none()))
+}
+
 #[test]
 fn strict_clients_accept_a_mixed_cluster_and_a_renewal_fails_no_request() -> anyhow::Result<()> {
     let cluster = Cluster::start(&[&subject(), &upstream("3.7"), &subject()])?;

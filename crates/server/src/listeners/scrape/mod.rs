@@ -24,6 +24,11 @@ pub fn metrics(node: &Node, calls: &api::grpc::Metrics, health: &HealthCounters)
     let (received, sent) = calls.bytes();
     metrics.client_received_bytes.set(received);
     metrics.client_sent_bytes.set(sent);
+
+    let expiries = calls.handshakes().earliest_expiries();
+    metrics.tls_client_not_after.replace(expiries.into_iter().map(|(subject, time)| ([subject], time)));
+    metrics.tls_rejected.with([]).set(calls.handshakes().rejected());
+
     for saved in node.parts().transport.metrics().take_saved() {
         metrics.snap_db_save_duration.observe(saved.total);
         metrics.snap_db_fsync_duration.observe(saved.sync);
