@@ -177,13 +177,12 @@ def enlist(cluster: Cluster, member: Machine) -> None:
 
 def add_member(cluster: Cluster, number: int) -> Machine:
     adding = MEMBERSHIP, "Add a member"
-    model = cluster.members[0]
     member = cluster.site.boot(number)
     name = {"m4": member.name}
     enlist(cluster, member)
 
     cluster.step(block(adding, "add-member", name))
-    cluster.run(f"grep ^backup-url certs/{model.name}/etcd.conf.yml >> certs/{member.name}/etcd.conf.yml")
+    cluster.run(f"grep ^backup-url certs/{member.name}/etcd.conf.yml")
     cluster.step(block(adding, "--learner", name | {"10.0.0.4": member.address}))
     cluster.install(member)
     cluster.step(block(adding, "promote", name))

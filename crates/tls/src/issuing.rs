@@ -23,7 +23,7 @@ use crate::certificate::Certificate;
 use crate::files::FileError;
 use crate::new_key::new_key;
 use crate::pair::{self, read_chain};
-use crate::revocation::{for_each_list, load_list};
+use crate::revocation::{for_each_list, issuer_names, load_list};
 use crate::verify::{Purpose, VerifyError, verify};
 use crate::{CertificateInfo, CipherSuites, crypto, negotiation};
 
@@ -274,12 +274,14 @@ pub fn revoked_serials(path: &str) -> Result<Serials, Error> {
 /// Reads the common names of the CAs that have issued the revocation lists in a file.
 pub fn list_issuers(path: &str) -> Result<Vec<String>, Error> {
     let mut issuers = Vec::new();
-    for_each_list(path, |list| {
-        let names = list.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
-        issuers.extend(names.map(str::to_owned));
-    })
-    .map_err(Error::File)?;
+    for_each_list(path, |list| issuers.extend(issuer_names(list))).map_err(Error::File)?;
     Ok(issuers)
+}
+
+/// Returns whether `etcdutl cert create` gives such a name to a CA for clients.
+pub fn is_generated_name(name: &str) -> bool {
+    let random = name.strip_prefix("etcd-").and_then(|rest| rest.strip_suffix("-ca"));
+    random.is_some_and(|random| random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 fn first_serial() -> Result<[u8; FIRST_SERIAL_BYTES], rcgen::Error> {

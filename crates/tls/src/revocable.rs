@@ -14,14 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::revocation::RevocationList;
-use crate::settings::{Report, Warning};
+use crate::settings::Report;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A listener's revocation list, and the connections that it may yet revoke.
 pub(crate) struct Revoker {
     pub(crate) list: RevocationList,
-    report: Report,
     state: Mutex<State>,
 }
 
@@ -39,7 +38,7 @@ struct Connection {
 
 impl Revoker {
     pub(crate) fn new(path: &str, report: Report) -> Self {
-        Self { list: RevocationList::new(path), report, state: Mutex::default() }
+        Self { list: RevocationList::new(path, report), state: Mutex::default() }
     }
 
     /// Makes `io` fail once the list names one of the `serials`.
@@ -60,7 +59,7 @@ impl Revoker {
 
         // The next connection tries again.
         if let Err(error) = started {
-            self.warn(
+            self.list.warn(
                 "failed to start checking open connections against the CRL",
                 vec![("error", error.to_string())],
             );
@@ -88,14 +87,14 @@ impl Revoker {
             Ok(revoked) => revoked,
             Err(stale) if stale.is_new => {
                 let text = "failed to reload the CRL; open connections continue, and new ones are refused";
-                return self.warn(text, vec![("error", stale.error.to_string())]);
+                return self.list.warn(text, vec![("error", stale.error.to_string())]);
             }
             Err(_) => return,
         };
 
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let is_revoked = |connection: &mut Connection| {
-            let Some(serial) = connection.serials.iter().find(|serial| revoked.contains(*serial)) else {
+            let Some(serial) = connection.serials.iter().find(|serial| revoked.contains(serial)) else {
                 return false;
             };
             *counts.entry(gotext::hex(serial)).or_default() += 1;
@@ -109,13 +108,8 @@ impl Revoker {
         }
         for (serial, count) in counts {
             let fields = vec![("serial", serial), ("connections", count.to_string())];
-            self.warn("closed the connections of a revoked certificate", fields);
+            self.list.warn("closed the connections of a revoked certificate", fields);
         }
-    }
-
-    fn warn(&self, text: &str, mut fields: Vec<(&'static str, String)>) {
-        fields.insert(0, ("crl-file", self.list.path().to_owned()));
-        (self.report)(&Warning { text: text.to_owned(), fields });
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -1,5 +1,8 @@
 //! Certificate revocation lists (CRLs). As in etcd, a certificate is revoked if its serial number is listed, regardless
 //! of its issuer and of the list's dates.
+//!
+//! `etcdutl cert` never takes a revocation back. If a list from one of its CAs shrinks, it was written from an outdated
+//! copy of the CA's directory, so the earlier revocations stay in effect.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,28 +12,53 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::Certificate;
 use crate::files::{FileError, content, read};
+use crate::issuing::is_generated_name;
 use crate::reload::{Reloading, Stale};
+use crate::settings::{Report, Warning};
 use crate::verify::VerifyError;
 
 type Serials = HashSet<Vec<u8>>;
 
 pub(crate) struct RevocationList {
     path: String,
-    serials: Reloading<Serials>,
+    report: Report,
+    revoked: Reloading<Revoked>,
+}
+
+/// What a file revokes.
+#[derive(Default)]
+pub(crate) struct Revoked {
+    serials: Serials,
+    /// The common names of the CAs that have issued its lists.
+    issuers: Vec<String>,
 }
 
 impl RevocationList {
-    pub(crate) fn new(path: &str) -> Self {
-        Self { path: path.to_owned(), serials: Reloading::lazy(&[path]) }
+    pub(crate) fn new(path: &str, report: Report) -> Self {
+        Self { path: path.to_owned(), report, revoked: Reloading::lazy(&[path]) }
     }
 
-    pub(crate) fn path(&self) -> &str {
-        &self.path
+    /// Returns what is revoked now.
+    pub(crate) fn current(&self) -> Result<Arc<Revoked>, Stale<Revoked>> {
+        self.revoked.current(|before| {
+            let mut revoked = Revoked::load(&self.path)?;
+            let is_from_etcdutl = matches!(&revoked.issuers[..], [issuer] if is_generated_name(issuer));
+
+            if is_from_etcdutl && revoked.issuers == before.issuers && !revoked.serials.is_superset(&before.serials) {
+                revoked.serials.extend(before.serials.iter().cloned());
+                self.warn(
+                    "the new CRL lacks earlier revocations, which stay in effect only until this member restarts; run \
+                     etcdutl cert revoke for those clients again, or rotate the CA",
+                    Vec::new(),
+                );
+            }
+            Ok(revoked)
+        })
     }
 
-    /// Returns the serial numbers that the file revokes now.
-    pub(crate) fn current(&self) -> Result<Arc<Serials>, Stale<Serials>> {
-        self.serials.current(|_| load_list(&self.path))
+    pub(crate) fn warn(&self, text: &str, mut fields: Vec<(&'static str, String)>) {
+        fields.insert(0, ("crl-file", self.path.clone()));
+        (self.report)(&Warning { text: text.to_owned(), fields });
     }
 
     /// Fails if one of the certificates is revoked, or if the list cannot be read.
@@ -44,13 +72,31 @@ impl RevocationList {
     }
 }
 
+impl Revoked {
+    fn load(path: &str) -> Result<Self, FileError> {
+        let mut revoked = Self::default();
+        for_each_list(path, |list| {
+            revoked
+                .serials
+                .extend(list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be()));
+            revoked.issuers.extend(issuer_names(list));
+        })?;
+        Ok(revoked)
+    }
+
+    pub(crate) fn contains(&self, serial: &[u8]) -> bool {
+        self.serials.contains(serial)
+    }
+}
+
 /// Returns the serial numbers that any list in the file revokes.
-pub(crate) fn load_list(path: &str) -> Result<HashSet<Vec<u8>>, FileError> {
-    let mut serials = HashSet::new();
-    for_each_list(path, |list| {
-        serials.extend(list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()));
-    })?;
-    Ok(serials)
+pub(crate) fn load_list(path: &str) -> Result<Serials, FileError> {
+    Revoked::load(path).map(|revoked| revoked.serials)
+}
+
+pub(crate) fn issuer_names(list: &CertificateRevocationList<'_>) -> Vec<String> {
+    let names = list.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
+    names.map(str::to_owned).collect()
 }
 
 /// Visits all lists in a DER or PEM file. etcd accepts only one, in DER. Version 1 is accepted too, as in etcd 3.5.
@@ -253,6 +299,29 @@ mod tests {
             [&b"\xff\xfe"[..], &utf16(PEM), &utf16(with_crlf.as_bytes())].concat(),
         ] {
             assert_eq!(revoked(&[&file]).unwrap(), ["1234", "abcdef"]);
+        }
+    }
+
+    #[test]
+    fn only_a_list_from_the_same_generated_ca_cannot_take_a_revocation_back() {
+        for (first_ca, second_ca, second_serials, is_kept, warnings) in [
+            ("etcd-0badcafe-ca", "etcd-0badcafe-ca", &[][..], true, 1),
+            ("etcd-0badcafe-ca", "etcd-0badcafe-ca", &[8, 9], true, 1),
+            ("etcd-0badcafe-ca", "etcd-0badcafe-ca", &[7, 8], true, 0),
+            ("etcd-0badcafe-ca", "etcd-00c0ffee-ca", &[], false, 0),
+            ("company", "company", &[], false, 0),
+        ] {
+            let file = file_of(&[&Ca::new(first_ca).unwrap().revoke(&[7]).unwrap()]);
+            let (sender, reported) = std::sync::mpsc::channel();
+            let report = Arc::new(move |_: &Warning| sender.send(()).unwrap());
+            let list = RevocationList::new(file.path().to_str().unwrap(), report);
+            assert!(list.current().is_ok_and(|revoked| revoked.contains(&[7])));
+
+            let second = file_of(&[&Ca::new(second_ca).unwrap().revoke(second_serials).unwrap()]);
+            std::fs::rename(&second, &file).unwrap();
+
+            assert_eq!(list.current().ok().map(|revoked| revoked.contains(&[7])), Some(is_kept));
+            assert_eq!(reported.try_iter().count(), warnings, "{second_ca} {second_serials:?}");
         }
     }
 

@@ -100,12 +100,6 @@ impl Ca {
     }
 }
 
-/// Returns whether `cert create` gives such a name to a CA for clients.
-pub fn is_generated_name(name: &str) -> bool {
-    let random = name.strip_prefix("etcd-").and_then(|rest| rest.strip_suffix("-ca"));
-    random.is_some_and(|random| random.len() == 8 && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
-}
-
 /// Encodes a certificate again, because the CA's own file may also hold its key, or have an encoding that etcd rejects.
 fn pem(der: &[u8]) -> String {
     let lines: String = der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk) + "\n").collect();

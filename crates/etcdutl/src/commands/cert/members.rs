@@ -10,6 +10,7 @@ use gotext::quote;
 use membership::InitialCluster;
 use tls::issuing::is_valid_name;
 
+use super::others::Others;
 use super::revocation::LIST_FILE;
 use super::{absolute, folders, word};
 use crate::failure::Failure;
@@ -30,8 +31,7 @@ pub struct Cluster {
     /// The absolute path of the directory that holds the members' folders.
     dir: PathBuf,
     install_dir: Option<PathBuf>,
-    /// The absolute path from which a relative data directory starts.
-    data_parent: PathBuf,
+    current_dir: PathBuf,
     data_dir: Option<String>,
 }
 
@@ -92,13 +92,21 @@ impl Cluster {
             initial,
             further_hosts: further_hosts(flags)?,
             dir: dir.to_owned(),
-            data_parent: match install_dir {
-                Some(_) => INSTALLED_DATA_PARENT.into(),
-                None => absolute(Path::new("."))?,
-            },
+            current_dir: absolute(Path::new("."))?,
             install_dir,
             data_dir: given("data-dir"),
         })
+    }
+
+    /// Takes the shared host names from the existing members, and the directories that no flag has set.
+    pub fn follow(&mut self, others: &Others) {
+        let addresses = self.members.iter().flat_map(|member| &member.addresses);
+        let mut hosts = others.hosts();
+        hosts.retain(|host| addresses.clone().all(|address| address.host != *host));
+        self.further_hosts.extend(hosts);
+
+        self.install_dir = self.install_dir.take().or_else(|| others.install_dir());
+        self.data_dir = self.data_dir.take().or_else(|| others.data_dir());
     }
 
     /// Returns the names for a member's certificates. They include loopback, for tools on its machine, for etcd's JSON
@@ -127,7 +135,11 @@ impl Cluster {
             Start::Existing => ("initial-cluster-state", "existing".to_owned()),
         };
         let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", member.name));
-        let data_dir = self.data_parent.join(data_dir).display().to_string();
+        let data_parent = match self.install_dir {
+            Some(_) => Path::new(INSTALLED_DATA_PARENT),
+            None => &self.current_dir,
+        };
+        let data_dir = data_parent.join(data_dir).display().to_string();
 
         let own = [("name", member.name.clone()), ("data-dir", data_dir)];
         let settings = own

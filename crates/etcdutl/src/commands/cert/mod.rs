@@ -11,6 +11,7 @@
 mod ca;
 mod folders;
 mod members;
+mod others;
 mod revocation;
 mod rewrite;
 mod table;
@@ -25,6 +26,7 @@ use tls::issuing::{Serials, Subject};
 use self::ca::{CLIENT_CA, Ca, PEER_CA, Period};
 use self::folders::{ADMIN, CA, Folder};
 use self::members::{CONFIG_FILE, Cluster, Member, Start};
+use self::others::Others;
 use self::revocation::LIST_FILE;
 use super::Invocation;
 use crate::failure::{BAD_FEATURE, Failure};
@@ -74,14 +76,8 @@ pub fn create(invocation: &Invocation) -> Result<String, Failure> {
     let mut folders = vec![cas, admin];
     let mut starts = String::new();
     for member in &cluster.members {
-        folders.push(member_folder(
-            &cluster,
-            member,
-            Start::New { token: &token },
-            [&clients, &peers],
-            &list,
-            period,
-        )?);
+        let configuration = cluster.configuration(member, Start::New { token: &token });
+        folders.push(member_folder(&cluster, member, configuration, [&clients, &peers], &list, period)?);
         starts += &cluster.start_advice(member, &dir);
     }
     folders::create(&dir, &folders)?;
@@ -97,11 +93,11 @@ pub fn create(invocation: &Invocation) -> Result<String, Failure> {
 pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
     let dir = directory(invocation)?;
     let name = invocation.arg_text(1);
-    let cluster = Cluster::new(&invocation.flags, &absolute(&dir)?)?;
+    let mut cluster = Cluster::new(&invocation.flags, &absolute(&dir)?)?;
     let period = Period::new(&invocation.flags, "days")?;
     let exists = dir.join(&name).join(CONFIG_FILE).exists();
-    let member = cluster.members.iter().find(|member| member.name == name);
-    let Some(member) = member.filter(|_| exists || cluster.members.len() > 1) else {
+    let position = cluster.members.iter().position(|member| member.name == name);
+    let Some(position) = position.filter(|_| exists || cluster.members.len() > 1) else {
         return Err(Failure::arguments(format!(
             "--initial-cluster must list the current members and {}",
             quote(&name)
@@ -111,18 +107,24 @@ pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
     let clients = Ca::open(&dir, CLIENT_CA)?;
     let peers = Ca::open(&dir, PEER_CA)?;
     if exists {
-        return rewrite_member(&dir, &cluster, member, [&clients, &peers], period);
+        return rewrite_member(&dir, &cluster, &cluster.members[position], [&clients, &peers], period);
     }
+
+    let others = Others::read(&dir, &cluster)?;
+    cluster.follow(&others);
+    let member = &cluster.members[position];
+    let configuration = others.complete(&cluster.configuration(member, Start::Existing))?;
 
     let list = clients.revocation_list(&revocation::revoked(&dir)?)?;
     folders::create(
         &dir,
-        &[member_folder(&cluster, member, Start::Existing, [&clients, &peers], &list, period)?],
+        &[member_folder(&cluster, member, configuration.text, [&clients, &peers], &list, period)?],
     )?;
 
     Ok(format!(
-        "{}Add the member as a learner, and start it:\n  etcdctl member add {} --learner --peer-urls {}\n{}\
-         Then make it a voter with `etcdctl member promote`.\n",
+        "{}{}Add the member as a learner, and start it:\n  etcdctl member add {} --learner --peer-urls {}\n{}\
+         Then make it a voter with `etcdctl member promote`, and add it to your clients, load balancer and monitoring.\n",
+        configuration.report,
         period.describe(&[&clients, &peers]),
         shell_word(&name),
         shell_word(member.peer_urls()),
@@ -247,7 +249,8 @@ pub fn renew(invocation: &Invocation) -> Result<String, Failure> {
     folders::replace(&renewed)?;
 
     Ok(format!(
-        "{text}{}Copy them to where they are used, and run `etcdctl doctor`. Members need no restart.\n",
+        "{text}{}Copy them to where they are used, and run `etcdctl doctor`. Members need no restart.\n\
+         Restart each client that reads its certificate only once.\n",
         period.describe(&[&clients, &peers])
     ))
 }
@@ -255,7 +258,7 @@ pub fn renew(invocation: &Invocation) -> Result<String, Failure> {
 fn member_folder(
     cluster: &Cluster,
     member: &Member,
-    start: Start<'_>,
+    configuration: String,
     [clients, peers]: [&Ca; 2],
     revocation_list: &[u8],
     period: Period,
@@ -270,7 +273,7 @@ fn member_folder(
     peers.issue("peer", &Subject { common_name: name, organization: None, hosts }, period, &mut folder)?;
 
     folder.add(LIST_FILE, revocation_list);
-    folder.add(CONFIG_FILE, cluster.configuration(member, start));
+    folder.add(CONFIG_FILE, configuration);
     Ok(folder)
 }
 

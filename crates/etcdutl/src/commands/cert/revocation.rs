@@ -7,10 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use gotext::quote;
-use tls::issuing::{self, Serials};
+use tls::issuing::{self, Serials, is_generated_name};
 use tls::{CertificateInfo, expiry};
 
-use super::ca::{CLIENT_CA, Ca, is_generated_name};
+use super::ca::{CLIENT_CA, Ca};
 use super::folders::{self, ADMIN, CA};
 use super::members::{CONFIG_FILE, revocation_setting};
 use super::{directory, word};
@@ -24,14 +24,7 @@ pub const LIST_FILE: &str = "ca.crl";
 pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
     let dir = directory(invocation)?;
     let clients = Ca::open(&dir, CLIENT_CA)?;
-    let folder = dir.join(invocation.arg_text(1));
-    let certificate = folder.join("client.crt");
-    if !certificate.exists() {
-        return Err(Failure::error(format!(
-            "{} holds no client certificate. Name the folder of a client. If a member's key is stolen, rotate the CA",
-            word(&folder)
-        )));
-    }
+    let certificates = named_certificates(&dir, invocation)?;
 
     let mut serials = revoked(&dir)?;
     let members = member_folders(&dir)?;
@@ -45,14 +38,23 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
         )));
     }
 
-    serials.extend(clients.serials(&certificate)?);
+    for certificate in &certificates {
+        serials.extend(clients.serials(certificate)?);
+    }
+    for certificate in &certificates {
+        check_no_other_is_valid(&dir, certificate, &clients, &serials)?;
+    }
     let list = clients.revocation_list(&serials)?;
 
-    let mut text = format!(
-        "Revoked {} and all its renewals. {}\nInstall these lists on their members:\n",
-        word(&certificate),
-        reissue_advice(&dir, &certificate)
-    );
+    let mut text = String::new();
+    for certificate in &certificates {
+        text += &format!(
+            "Revoked {} and all its renewals. {}\n",
+            word(certificate),
+            reissue_advice(&dir, certificate)
+        );
+    }
+    text += &format!("Back up {} again, and install these lists on their members:\n", word(&dir));
     text.extend(members.iter().map(|member| format!("  {}\n", word(&member.join(LIST_FILE)))));
     text += "A member then refuses that certificate, and closes its connections. A member of etcd, or of retcd before 0.10.0, keeps them until it restarts.\n";
     text.extend(members.iter().filter_map(|member| warn_if_unused(member)));
@@ -60,15 +62,48 @@ pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
         text +=
             &format!("Warning: certificates from the CA {} in {} stay valid.\n", quote(name), word(&file));
     }
-    for other in same_user(&dir, &certificate)? {
-        if clients.serials(&other).is_ok_and(|own| own.is_disjoint(&serials)) {
-            text += &format!("Warning: {} is for the same user, and is not revoked.\n", word(&other));
-        }
-    }
 
     let files: Vec<_> = list_files(&dir)?.into_iter().map(|path| (path, list.clone())).collect();
     folders::replace(&files)?;
     Ok(text)
+}
+
+/// Returns the client certificate in each folder that the command names.
+fn named_certificates(dir: &Path, invocation: &Invocation) -> Result<Vec<PathBuf>, Failure> {
+    if invocation.args.len() < 2 {
+        return Err(Failure::arguments("name the folder of the client to revoke"));
+    }
+
+    let certificate_in = |folder: PathBuf| {
+        let certificate = folder.join("client.crt");
+        if certificate.exists() {
+            return Ok(certificate);
+        }
+        Err(Failure::error(format!(
+            "{} holds no client certificate. Name the folder of a client. If a member's key is stolen, rotate the CA",
+            word(&folder)
+        )))
+    };
+    (1..invocation.args.len()).map(|index| certificate_in(dir.join(invocation.arg_text(index)))).collect()
+}
+
+/// Fails if the user of `certificate` would keep its access through another folder. That certificate may be a forgotten one
+/// or the replacement, so only the operator can decide.
+fn check_no_other_is_valid(
+    dir: &Path,
+    certificate: &Path,
+    ca: &Ca,
+    revoked: &Serials,
+) -> Result<(), Failure> {
+    let is_valid = |other: &PathBuf| ca.serials(other).is_ok_and(|own| own.is_disjoint(revoked));
+    let Some(other) = same_user(dir, certificate)?.into_iter().find(is_valid) else { return Ok(()) };
+
+    Err(Failure::error(format!(
+        "{} is for the same user, and would stay valid. Nothing was revoked. To revoke it too, add its folder's name to \
+         this command. To keep it, move its folder out of {} until this command has run",
+        word(&other),
+        word(dir)
+    )))
 }
 
 /// Returns each CA other than `own` that a member trusts or has a revocation list from, with the file that names it.

@@ -53,7 +53,8 @@ pub const COMMAND: CommandSpec<Run> = CommandSpec::group(
             .long(
                 "Writes the folder of a new, replaced or moved member. List all members in --initial-cluster, this one at\n\
                  its new address. An existing folder keeps its keys, its data-dir and your other settings, and its\n\
-                 certificates get the new address beside the old ones.\n",
+                 certificates get the new address beside the old ones. A new folder gets the settings, directories\n\
+                 and host names that the folders of the other members have in common.\n",
             ),
         CommandSpec::command("add-client", " <directory> <name>", Run::CertAddClient, "Creates a folder with a client certificate for the user with this name")
             .flags(&[NO_COMMON_NAME, DAYS])
@@ -67,13 +68,13 @@ pub const COMMAND: CommandSpec<Run> = CommandSpec::group(
                  have expired. No file is replaced until every new certificate is verified against its CA and key.\n\
                  Revoked certificates are not renewed.\n",
             ),
-        CommandSpec::command("revoke", " <directory> <name>", Run::CertRevoke, "Revokes the certificate of a client")
+        CommandSpec::command("revoke", " <directory> <name>...", Run::CertRevoke, "Revokes the certificate of a client")
             .offers(Arguments::Files)
-            .exactly(2)
             .long(
                 "Revokes the certificate in a client's folder, with its earlier and later renewals. The revocation list\n\
-                 ca.crl is written to the folder of each member, and applies to new connections once it is installed.\n\
-                 The command fails during a rotation of the CA.\n",
+                 ca.crl is written to the folder of each member, and takes effect once it is installed. The command\n\
+                 fails during a rotation of the CA, and if a folder that you do not name has a valid certificate for\n\
+                 the same user.\n",
             ),
     ],
 )

@@ -399,21 +399,117 @@ fn a_revocation_is_refused_until_a_rotation_is_finished() {
 }
 
 #[test]
-fn a_revocation_names_the_certificates_that_stay_valid() {
+fn a_revocation_names_the_other_cas_that_members_trust() {
     let dir = created(&[]);
-    cert("add-client", dir.path(), &["root"]).unwrap();
     let company = tls::issuing::ca("company", SystemTime::now(), Duration::from_hours(24)).unwrap();
     let trusted = dir.path().join("m1/ca.crt");
     fs::write(&trusted, fs::read_to_string(&trusted).unwrap() + &company.cert).unwrap();
 
     let text = cert("revoke", dir.path(), &[ADMIN]).unwrap();
-    assert!(
-        text.contains("root/client.crt is for the same user") && text.contains("CA \"company\""),
-        "{text}"
-    );
+    assert!(text.contains("CA \"company\""), "{text}");
+}
 
-    let text = cert("revoke", dir.path(), &["root"]).unwrap();
-    assert!(!text.contains("same user"), "{text}");
+#[test]
+fn a_revocation_leaves_no_other_certificate_of_the_user_valid() {
+    let dir = created(&[]);
+    let dir = dir.path();
+    let count = || listed(dir, "m1").len() / (1 + 256);
+
+    cert("add-client", dir, &["root"]).unwrap();
+    check_refused("revoke", dir, &[], "name the folder");
+    check_refused("revoke", dir, &[ADMIN], "root/client.crt is for the same user");
+    cert("revoke", dir, &[ADMIN, "root"]).unwrap();
+    assert_eq!(count(), 2);
+
+    cert("add-client", dir, &["app", "--no-common-name"]).unwrap();
+    fs::rename(dir.join("app"), dir.join("stolen")).unwrap();
+    cert("add-client", dir, &["app", "--no-common-name"]).unwrap();
+    check_refused("revoke", dir, &["app"], "stolen/client.crt is for the same user");
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    fs::rename(dir.join("app"), elsewhere.path().join("app")).unwrap();
+    cert("revoke", dir, &["stolen"]).unwrap();
+    assert_eq!(count(), 3);
+
+    fs::rename(elsewhere.path().join("app"), dir.join("app")).unwrap();
+    cert("revoke", dir, &["app"]).unwrap();
+    assert_eq!(count(), 4);
+}
+
+fn add_lines(dir: &Path, member: &str, lines: &str) {
+    let file = dir.join(member).join(CONFIG_FILE);
+    fs::write(&file, fs::read_to_string(&file).unwrap() + lines).unwrap();
+}
+
+#[test]
+fn a_new_member_gets_what_the_others_share() {
+    let dir = created(&["--install-dir=/etc/etcd", "--data-dir=/var/lib/etcd/default"]);
+    let dir = dir.path();
+    cert("renew", dir, &["--hosts=lb.example,10.0.0.100"]).unwrap();
+    cert("renew", dir, &["m1", "--hosts=only-m1.example"]).unwrap();
+    for member in ["m1", "m2"] {
+        add_lines(
+            dir,
+            member,
+            "# mine\r\nauto-compaction-retention: 1h\r\nlog-outputs:\n- stderr\n\n- /log\n",
+        );
+        add_lines(
+            dir,
+            member,
+            "socket-options:\n  reuse-port: true\nwal-dir: /wal\nforce-new-cluster: true\n",
+        );
+    }
+    add_lines(dir, "m1", "leader-priority: 5\n");
+    add_lines(dir, "m2", "max-txn-ops: 500\n");
+
+    let text = cert("add-member", dir, &["m3", &format!("{CLUSTER},m3=https://c:2380")]).unwrap();
+
+    let config = settings(dir, "m3");
+    for (flag, expected) in [
+        ("auto-compaction-retention", "1h"),
+        ("log-outputs", "stderr,/log"),
+        ("socket-reuse-port", "true"),
+        ("data-dir", "/var/lib/etcd/default"),
+        ("peer-key-file", "/etc/etcd/peer.key"),
+        ("advertise-client-urls", "https://c:2379"),
+        ("wal-dir", ""),
+        ("force-new-cluster", "false"),
+        ("leader-priority", "1"),
+    ] {
+        assert_eq!(server_config::text(&config, flag), expected, "{flag}");
+    }
+    assert!(text.contains("only one: wal-dir, max-txn-ops, leader-priority. Add"), "{text}");
+    assert_eq!(
+        names(&dir.join("m3/member.crt")),
+        ["c", "lb.example", "localhost", "10.0.0.100", "127.0.0.1", "::1"]
+    );
+}
+
+#[test]
+fn a_second_member_shares_no_path_or_address_with_the_first() {
+    for (flags, data_dir) in [
+        (&["--data-dir=/data"][..], std::env::current_dir().unwrap().join("m2.etcd")),
+        (&["--install-dir=/etc/etcd"], "/var/lib/etcd/m2.etcd".into()),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let first = ["--initial-cluster=m1=https://[fd00::1]:2380", "--hosts=lb.example"];
+        cert("create", dir, &[&first, flags].concat()).unwrap();
+        add_lines(dir, "m1", "max-txn-ops: 500\n");
+
+        let text = cert("add-member", dir, &["m2", CLUSTER]).unwrap();
+
+        let config = settings(dir, "m2");
+        assert_eq!(
+            (Path::new(&config.data_dir), &*server_config::text(&config, "max-txn-ops")),
+            (&*data_dir, "500")
+        );
+        assert!(!config.peer_tls.key_file.contains("/m1/") && !text.contains("Not copied"), "{text}");
+        assert_eq!(
+            names(&dir.join("m2/member.crt")),
+            ["etcd-2.example", "lb.example", "localhost", "127.0.0.1", "::1"]
+        );
+    }
 }
 
 #[test]
