@@ -73,6 +73,59 @@ test("acknowledged writes are verified, and earlier states can be reviewed", () 
     await page.getByRole("button", { name: "Stop writing" }).click();
   }));
 
+test("a check covers all writes, and a failed check replaces the verdict", () =>
+  visit(browser, url, async (page) => {
+    const press = (/** @type {string} */ name) => page.getByRole("button", { name, exact: true }).click();
+    const verdict = page.locator("p", { hasText: "Last check:" });
+    const succeeded = async () => parseInt(await page.getByText(/^\d+ succeeded/).innerText());
+    const writeMore = async () => {
+      await press("Start writing");
+      await page.getByRole("button", { name: "Stop writing" }).waitFor();
+      await page.getByText(/^\d+ succeeded/).filter({ hasNotText: new RegExp(`^(0|${await succeeded()}) `) }).waitFor();
+      await press("Stop writing");
+    };
+
+    await writeMore();
+    const earlier = await succeeded();
+    await writeMore();
+    await press("Verify writes");
+    await page.waitForFunction((earlier) => Number(/All (\d+) acknowledged/.exec(document.body.innerText)?.[1]) > earlier, earlier);
+
+    // The endpoints are there at once after a reload.
+    await page.getByRole("link", { name: "Commands" }).click();
+    await page.reload();
+    const [endpoint] = /http:[^,\s]+/.exec(await page.getByText("export ETCDCTL_ENDPOINTS=http").innerText()) ?? [];
+    const post = async (/** @type {string} */ path, /** @type {object} */ body) => (await fetch(`${endpoint}/v3/kv/${path}`, { method: "POST", body: JSON.stringify(body) })).json();
+    await post("compaction", { revision: (await post("put", { key: btoa("last") })).header.revision, physical: true });
+
+    await page.getByRole("link", { name: "Members" }).click();
+    await press("Verify writes");
+    await verdict.getByText("could not be verified: their history has been compacted").waitFor();
+    await writeMore();
+    await press("Verify writes");
+    await verdict.getByText(/^All [1-9].* unverifiable: [1-9]/).waitFor();
+  }));
+
+test("reports keep their lines and stay open, and a wipe always asks", () =>
+  visit(browser, url, async (page) => {
+    const dialog = page.getByRole("dialog");
+    const type = async (/** @type {string} */ line) => {
+      await page.getByLabel("Command").fill(line);
+      await page.keyboard.press("Enter");
+    };
+
+    for (const line of ["help", "show", "log m1"]) {
+      await type(line);
+      assert((await dialog.locator("pre").innerText()).split("\n").length >= 3, line);
+      const box = await dialog.boundingBox();
+      assert(box && box.y >= 0 && box.y + box.height <= 800, `${line} overflows the window`);
+      await dialog.getByRole("button", { name: "Close" }).click();
+    }
+
+    await type(" wipe m1");
+    await dialog.getByText("Wipe m1?").waitFor();
+  }));
+
 test("the list of lessons shows that more follow, until its end", () =>
   visit(browser, url, async (page) => {
     const more = page.getByRole("button", { name: "More lessons" });

@@ -2,12 +2,13 @@
 // button sends a command that could also be typed in the terminal.
 
 import { call, on, Refusal } from "./calls.js";
-import { ask, notify } from "./dialogs.js";
+import { ask, notify, show } from "./dialogs.js";
 import { h } from "./dom.js";
 import { frame } from "./frame.js";
 import { shortcut } from "./keyboard.js";
 import { lessons } from "./lessons.js";
 import { logs } from "./logs.js";
+import { part } from "./part.js";
 import { past } from "./past.js";
 import { actions } from "./actions.js";
 import { picture } from "./picture.js";
@@ -18,14 +19,16 @@ import { writes } from "./writes.js";
 /** @typedef {import("./state.js").About} About */
 
 /** The commands that delete data, and therefore need confirmation. */
-const ASKED = /^(wipe|remove|lesson) /;
+const ASKED = /^(wipe|remove|lesson)\s/;
+/** The commands whose result is a report, which stays open until the user closes it. */
+const REPORTS = /^(help|show|log|lessons|get)(\s|$)/;
 
 /**
  * Returns the confirmation dialog for a command that deletes data.
  * @param {string} line
  */
 function confirmation(line) {
-  const [command, target] = line.split(/ +/);
+  const [command, target] = line.split(/\s+/);
   if (command === "wipe") return { title: `Wipe ${target}?`, body: "This deletes the member's data. It then rejoins the cluster as a new member.", action: "Wipe" };
   if (command === "remove") return { title: `Remove ${target}?`, body: "This removes the member from the cluster and deletes its data.", action: "Remove" };
   const title = about.lessons.find(([name]) => name === target)?.[1] ?? target;
@@ -34,15 +37,16 @@ function confirmation(line) {
 
 /**
  * Sends a command to the playground and shows its result.
- * @param {string} line
+ * @param {string} typed
  */
-async function execute(line) {
+async function execute(typed) {
+  const line = typed.trim();
   if (ASKED.test(line) && !(await ask(confirmation(line)))) return;
   try {
     const answer = await call("say", { line });
-    // Show the result as a notification, except for the `check` command, whose result appears in the "Client writes"
-    // panel.
-    if (answer && line.trim() !== "check") notify(answer);
+    if (REPORTS.test(line)) void show(line, h("pre", { tabindex: "0" }, answer));
+    // The result of `check` appears in the "Client writes" panel.
+    else if (answer && line !== "check") notify(answer);
   } catch (error) {
     notify(error instanceof Refusal ? error.message : String(error), "bad");
   }
@@ -53,10 +57,20 @@ let state = null;
 const time = past(draw);
 let chosen = 1;
 /** @type {Set<() => void>} */
-const parts = new Set();
+const followers = new Set();
 
 function draw() {
-  for (const part of parts) part();
+  for (const follower of followers) follower();
+}
+
+/**
+ * Calls `follower` now and whenever the state changes. Returns a function that ends this.
+ * @param {() => void} follower
+ */
+function follow(follower) {
+  followers.add(follower);
+  follower();
+  return () => void followers.delete(follower);
 }
 
 /** @param {number} number */
@@ -86,7 +100,7 @@ function showMembers(main, about) {
       h("div", { class: "stack" }, course.node, news.node),
     ),
   );
-  const part = () => {
+  return follow(() => {
     const seen = time.state();
     if (!state || !seen) return;
     const member = seen.members.find((member) => member.number === chosen) ?? seen.members[0];
@@ -97,10 +111,7 @@ function showMembers(main, about) {
     news.show(seen.story);
     course.show(state.lesson);
     for (const node of [buttons.node, client.node]) node.inert = time.isPast();
-  };
-  parts.add(part);
-  part();
-  return () => void parts.delete(part);
+  });
 }
 
 /**
@@ -109,12 +120,13 @@ function showMembers(main, about) {
  */
 function showCommands(main, about) {
   const rows = about.commands.map(([usage, what]) => h("tr", {}, h("td", {}, h("code", {}, usage)), h("td", {}, what)));
-  const endpoints = state?.members.map((member) => member.url).join(",") ?? "";
+  const example = h("pre", {}, "Loading …");
+  const drawExample = part(example, (/** @type {string[]} */ urls) => `export ETCDCTL_ENDPOINTS=${urls.join(",")}\netcdctl put greeting hello`);
   main.append(
     h(
       "div",
       { class: "stack narrow" },
-      h("section", { class: "card stack" }, h("h2", {}, "Connect a client"), h("p", {}, "Any etcd client works with these members:"), h("pre", {}, `export ETCDCTL_ENDPOINTS=${endpoints}\netcdctl put greeting hello`)),
+      h("section", { class: "card stack" }, h("h2", {}, "Connect a client"), h("p", {}, "Any etcd client works with these members:"), example),
       h(
         "section",
         { class: "card stack" },
@@ -124,6 +136,9 @@ function showCommands(main, about) {
       ),
     ),
   );
+  return follow(() => {
+    if (state?.members.length) drawExample(state.members.map((member) => member.url));
+  });
 }
 
 on("state", (next) => {

@@ -29,7 +29,7 @@ export function writes(execute) {
     some && h("button", { title: "check", "data-place": "check", onclick: () => execute("check") }, "Verify writes"),
     h("button", { title: `load ${on ? "off" : "on"}`, "data-place": "load", onclick: () => execute(`load ${on ? "off" : "on"}`) }, on ? "Stop writing" : "Start writing"),
   ]);
-  const drawChecked = part(checked, (/** @type {Load["checked"]} */ found) => found && h("p", { class: `note ${found[0] ? "" : "bad"}` }, found[1]));
+  const drawChecked = part(checked, (/** @type {Load["checked"]} */ found) => found && h("p", { class: `note ${found[0] ? "" : "bad"}` }, h("strong", {}, "Last check: "), h("span", {}, found[1])));
   const node = h("section", { class: "card stack" }, h("div", { class: "row" }, h("h2", { class: "grow" }, "Client writes"), counts, turn), bars, checked);
   return {
     node,

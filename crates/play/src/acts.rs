@@ -88,7 +88,7 @@ impl Playground {
                     "the test client has only just started: try again in a moment"
                 );
                 ensure!(!is_new, "the test client has not written anything: start it with \"load on\"");
-                Ok(self.load.check(self.endpoints(), REQUEST_TIMEOUT * self.options.slowness).await?)
+                self.load.check(self.endpoints(), REQUEST_TIMEOUT * self.options.slowness).await
             }
             Command::Put(key, value, at) => {
                 let answer = self.asked(at).await?.kv().put(key, value).await.map_err(unknown)?;

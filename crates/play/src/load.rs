@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use client::internal::{cancel_error, with_prefix};
 use client::proto::etcdserverpb as pb;
 use client::{Client, Code, Error, Options};
@@ -74,10 +75,12 @@ pub struct WriteStats {
     pub last: VecDeque<(u64, Option<Outcome>, Duration)>,
     /// The outcome of every write, by number.
     all: BTreeMap<u64, Outcome>,
-    /// The revision before the first write.
+    /// A revision before the write `first_verifiable`.
     since: i64,
-    /// The sequence number of the first write since the test client was last started. Late responses to writes from an
-    /// earlier run have lower numbers, and are ignored.
+    /// The history of writes with lower numbers has been compacted.
+    first_verifiable: u64,
+    /// The number of the first write to this cluster. Late responses from an earlier cluster have lower numbers, and
+    /// are ignored.
     first: u64,
 }
 
@@ -113,15 +116,18 @@ impl Load {
         self.task.borrow().is_some()
     }
 
-    /// Resets the totals and starts writing to these endpoints. `slowness` multiplies the write timeout. `since` is a
-    /// revision that the cluster has already reached; `check` reads the history after it.
+    /// Starts or resumes writing to these endpoints. `slowness` multiplies the write timeout. `since` is a revision that
+    /// the cluster has already reached; unless there are earlier writes, `check` reads the history after it.
     ///
     /// # Errors
     /// `endpoints` is empty.
     pub async fn start(&self, endpoints: Vec<String>, slowness: u32, since: i64) -> Result<(), Error> {
-        self.forget();
         let client = Client::connect(Options::new(endpoints)).await?;
-        self.stats.borrow_mut().since = since;
+        self.stop();
+        if self.stats.borrow().last.is_empty() {
+            self.stats.borrow_mut().since = since;
+        }
+
         let work = write(client, self.stats.clone(), self.next.clone(), WRITE_TIMEOUT * slowness);
         self.task.replace(Some(tokio::task::spawn_local(work).abort_handle()));
         Ok(())
@@ -137,15 +143,39 @@ impl Load {
     /// Verifies that the cluster's history contains every acknowledged write and no failed one.
     ///
     /// # Errors
-    /// The cluster does not respond, or it has compacted that history.
-    pub async fn check(&self, endpoints: Vec<String>, limit: Duration) -> Result<String, Error> {
+    /// The cluster does not respond, or it has compacted that history. The error also replaces the last verdict.
+    pub async fn check(&self, endpoints: Vec<String>, limit: Duration) -> anyhow::Result<String> {
+        self.checked.take();
+        let verdict = self.verify(endpoints, limit).await.context("The writes could not be verified");
+        self.checked.replace(Some(match &verdict {
+            Ok(verdict) => verdict.clone(),
+            Err(error) => (false, format!("{error:#}")),
+        }));
+        Ok(verdict?.1)
+    }
+
+    async fn verify(&self, endpoints: Vec<String>, limit: Duration) -> anyhow::Result<(bool, String)> {
         // Copy the outcomes before reading the history. Writes that complete later are verified by the next check.
-        let (outcomes, since) = (self.stats.borrow().all.clone(), self.stats.borrow().since);
+        let (mut compacted, since) = (self.stats.borrow().all.clone(), self.stats.borrow().since);
+        let outcomes = compacted.split_off(&self.stats.borrow().first_verifiable);
+
         let client = Client::connect(Options::new(endpoints)).await?.with_timeout(limit);
-        let read = timeout(limit, history(&client, since));
-        let (is_well, text) = judge(&outcomes, &read.await.map_err(|_| Error::DeadlineExceeded)??);
-        self.checked.replace(Some((is_well, text.clone())));
-        Ok(text)
+        let seen =
+            match timeout(limit, history(&client, since)).await.map_err(|_| Error::DeadlineExceeded)?? {
+                History::Writes(seen) => seen,
+                History::Compacted { newest } => {
+                    let mut stats = self.stats.borrow_mut();
+                    (stats.since, stats.first_verifiable) = (newest, self.next.get());
+                    bail!("their history has been compacted. The next check verifies only later writes");
+                }
+            };
+
+        let (is_well, mut text) = judge(&outcomes, &seen);
+        let unverified = compacted.values().filter(|outcome| **outcome == Outcome::Ok).count();
+        if unverified > 0 {
+            text += &format!(" Earlier writes that a compaction has made unverifiable: {unverified}.");
+        }
+        Ok((is_well, text))
     }
 
     pub fn stop(&self) {
@@ -180,8 +210,16 @@ async fn write(client: Client, stats: Rc<RefCell<WriteStats>>, next: Rc<Cell<u64
     }
 }
 
-/// Returns the numbers of all writes that were applied after a revision.
-async fn history(client: &Client, since: i64) -> Result<BTreeSet<u64>, Error> {
+enum History {
+    /// The numbers of the writes that were applied.
+    Writes(BTreeSet<u64>),
+    Compacted {
+        newest: i64,
+    },
+}
+
+/// Reads the history after a revision.
+async fn history(client: &Client, since: i64) -> Result<History, Error> {
     let newest = client.kv().get(PREFIX).await?.header.map_or(0, |header| header.revision);
     // Watch all keys, not just the test client's. Every revision changes some key, so this watch is certain to deliver
     // an event at the newest revision, which marks the end of the history.
@@ -192,6 +230,9 @@ async fn history(client: &Client, since: i64) -> Result<BTreeSet<u64>, Error> {
     let (mut seen, mut revision) = (BTreeSet::new(), since);
     while revision < newest {
         let answer = watch.next().await.ok_or(Error::WatchLost)??;
+        if answer.compact_revision != 0 {
+            return Ok(History::Compacted { newest });
+        }
         if let Some(error) = cancel_error(&answer) {
             return Err(error);
         }
@@ -204,7 +245,7 @@ async fn history(client: &Client, since: i64) -> Result<BTreeSet<u64>, Error> {
             }
         }
     }
-    Ok(seen)
+    Ok(History::Writes(seen))
 }
 
 /// Compares the outcomes with the history. Returns whether they are consistent, and a summary.
