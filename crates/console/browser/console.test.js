@@ -1,13 +1,13 @@
 // Tests the console in a real browser.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 
 import { launch, start, startCluster, startMember, visit as visitUrl } from "../../web/browser/browser.js";
+import { base64, go, inShell, item, login, place, shownCommand, startConsole } from "./helpers.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -20,26 +20,17 @@ let server;
 
 const MANY = 5_000;
 const MARKUP = '<img src=x onerror="document.title=1">';
-const base64 = (/** @type {string | Uint8Array} */ bytes) => Buffer.from(bytes).toString("base64");
 const put = (/** @type {string | Uint8Array} */ key, /** @type {string | Uint8Array} */ value, lease = "0") =>
   member.call("kv/put", { key: base64(key), value: base64(value), lease });
 const get = async (/** @type {string | Uint8Array} */ key) => {
   const { kvs } = await member.call("kv/range", { key: base64(key) });
   return kvs ? Buffer.from(kvs[0].value ?? "", "base64") : null;
 };
-const openConsole = (/** @type {string[]} */ ...args) => start("etcdctl", [`--endpoints=${member.url}`, "console", "--listen=127.0.0.1:0", ...args], /^http/);
+const openConsole = (/** @type {string[]} */ ...args) => startConsole(member.url, ...args);
 /** Most tests start in the Keys view. @type {typeof visitUrl} */
 const visit = (browser, url, work, options) => visitUrl(browser, `${url}#keys`, work, options);
-const item = (/** @type {Page} */ page, /** @type {string | RegExp} */ name) => page.getByRole("treeitem", { name });
-const place = (/** @type {string} */ key) => `#keys/${encodeURIComponent(`t${key}`)}`;
-const go = (/** @type {Page} */ page, /** @type {string} */ hash) => page.evaluate((hash) => void (location.hash = hash), hash);
 const tabs = (/** @type {Page} */ page) => page.getByRole("navigation", { name: "Views", exact: true });
 const currentTab = (/** @type {Page} */ page, /** @type {string} */ name) => tabs(page).locator("[aria-current]", { hasText: name });
-
-/** Returns the last etcdctl command on the page. @param {Page} page */
-const shownCommand = async (page) => (await page.locator(".command code").last().textContent()) ?? "";
-/** Runs a command in bash and returns its output. @param {string} command */
-const inShell = (command) => execFileSync("bash", ["--norc", "-c", command], { env: { PATH: `${process.env["RETCD_PROGRAMS"]}:${process.env["PATH"]}` } });
 
 /** Saves the editor's content and waits until the editor closes. @param {Page} page */
 async function save(page) {
@@ -357,7 +348,12 @@ test("a page that stays open survives compaction and leaks no listeners", () =>
     // The key's last change is older than the compaction revision.
     await go(page, place("app/service.yaml"));
     await page.getByRole("button", { name: "History" }).click();
-    await page.getByLabel("Differences").getByText("replicas: 3").waitFor();
+    await page.getByLabel("Value", { exact: true }).getByText("replicas: 3").waitFor();
+    await page.getByLabel("Revision", { exact: true }).fill("2");
+    await page.locator(".detail").getByText("Choose a later one.").waitFor();
+    await page.getByLabel("Revision", { exact: true }).fill("");
+    await item(page, /^later\//).waitFor();
+
     const devtools = await page.context().newCDPSession(page);
     const listeners = async () => {
       await devtools.send("HeapProfiler.collectGarbage");
@@ -486,6 +482,15 @@ test("the overview shows the size, the keys and the traffic, and an alarm", asyn
 
       await assert.rejects(write("large", 1_100_000), /database space exceeded/);
       await card("Health").getByText("Refuses writes: NOSPACE alarm").waitFor();
+
+      // An alarm that the user has not seen is not disarmed.
+      await go(page, "members");
+      await page.route("**/call/change/disarm", async (route) => {
+        await small.call("maintenance/alarm", { action: "ACTIVATE", memberID: "1", alarm: "CORRUPT" });
+        await route.continue();
+      });
+      await page.getByRole("button", { name: "Disarm" }).click();
+      await page.getByText("Nothing was disarmed").waitFor();
     });
   } finally {
     await Promise.all([its.end(), small.end()]);
@@ -572,6 +577,7 @@ test("deleted keys can be restored", async () => {
     await page.getByRole("link", { name: "Changes" }).click();
     await page.getByLabel("Deletions only").check();
     await page.getByRole("row", { name: /lost\/key/ }).getByRole("button", { name: "Restore" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Restore" }).click();
     await page.getByText("Restored the key").waitFor();
     assert.equal(String(await get("lost/key")), "precious");
     await page.getByRole("button", { name: "Live", exact: true }).click();
@@ -764,23 +770,13 @@ test("a user with read access to one prefix", async () => {
     await item(page, "config.json").click();
     await page.getByText("9090").waitFor();
     assert.equal(await item(page, /many|odd/).count(), 0);
-    await page.getByRole("button", { name: "Edit" }).click();
-    await page.getByLabel("Value", { exact: true }).fill("{}");
-    await page.getByRole("button", { name: "Save …" }).click();
-    await page.getByRole("button", { name: "Save", exact: true }).click();
-    await page.getByRole("dialog").getByText("permission denied").waitFor();
+    assert.equal(await page.getByRole("button", { name: /Edit|Rename|Delete$|New key/ }).count(), 0);
   });
 });
 
 test("a changed password, and a user without roles", async () => {
   const asRoot = `etcdctl --endpoints=${member.url} --user=root:root user`;
   inShell(`${asRoot} add bob:pw`);
-  const login = async (/** @type {Page} */ page, /** @type {string} */ name, /** @type {string} */ password) => {
-    await page.getByLabel("Name").fill(name);
-    await page.getByLabel("Password").fill(password);
-    await page.getByRole("button", { name: "Log in" }).click();
-    await page.getByRole("link", { name, exact: true }).waitFor();
-  };
   await visit(browser, server.line, async (page) => {
     await login(page, "alice", "secret");
     await go(page, "top");

@@ -1,11 +1,13 @@
 // The views "Users" and "Account": users, roles, permissions, and the keys that a permission covers.
 
-import { count, name, plainName } from "./bytes.js";
+import { count } from "./bytes.js";
 import { call } from "./calls.js";
 import { command, follows, spanWords } from "./command.js";
 import { ask } from "./dialogs.js";
 import { fill, h } from "./dom.js";
+import { name, plainName } from "./names.js";
 import { facts, leave, load, loginForm, notifyOnError } from "./session.js";
+import { inWords } from "./spans.js";
 
 /** @import { Children, Grant, People } from "./types.d.ts" */
 /** @import { Child } from "./dom.js" */
@@ -78,7 +80,7 @@ export function access(main) {
    * @param {boolean} mayChange
    */
   function userCard({ name: user, roles }, all, mayChange) {
-    const others = all.filter((role) => !roles.includes(role)).map((role) => /** @type {[string, string]} */ ([role, role]));
+    const others = all.filter((role) => !roles.includes(role)).map((role) => /** @type {[string, string]} */ ([role, plainName(role)]));
     return h(
       "div",
       { class: "card stack" },
@@ -87,7 +89,7 @@ export function access(main) {
         "div",
         { class: "row" },
         roles.map((role) =>
-          h("span", { class: `tag ${role === "root" ? "warn" : ""}` }, name(role), mayChange && h("button", { class: "cross", "aria-label": `Revoke the role ${role} from ${user}`, onclick: () => void remove("Revoke this role?", "user-revoke", { user, role }, command("user", "revoke-role", user, role)) }, "×")),
+          h("span", { class: `tag ${role === "root" ? "warn" : ""}` }, name(role), mayChange && h("button", { class: "cross", "aria-label": `Revoke the role ${plainName(role)} from ${plainName(user)}`, onclick: () => void remove("Revoke this role?", "user-revoke", { user, role }, command("user", "revoke-role", user, role)) }, "×")),
         ),
         roles.length === 0 && h("span", { class: "soft" }, "No roles, so no permissions."),
       ),
@@ -95,8 +97,8 @@ export function access(main) {
         h(
           "div",
           { class: "row" },
-          others.length > 0 && h("button", { onclick: () => void change(`Grant a role to ${user}`, "Grant", { role: choice("Role", others) }, "user-grant", ({ role = "" }) => ["user", "grant-role", user, role], { user }) }, "Grant role"),
-          h("button", { onclick: () => void change(`Change the password of ${user}`, "Change", { password: text("New password", "password") }, "user-password", () => ["user", "passwd", user], { user }) }, "Change password"),
+          others.length > 0 && h("button", { onclick: () => void change(`Grant a role to ${plainName(user)}`, "Grant", { role: choice("Role", others) }, "user-grant", ({ role = "" }) => ["user", "grant-role", user, role], { user }) }, "Grant role"),
+          h("button", { onclick: () => void change(`Change the password of ${plainName(user)}`, "Change", { password: text("New password", "password") }, "user-password", () => ["user", "passwd", user], { user }) }, "Change password"),
           h("button", { class: "danger", onclick: () => void remove("Remove this user?", "user-delete", { user }, command("user", "delete", user)) }, "Remove"),
         ),
     );
@@ -124,7 +126,7 @@ export function access(main) {
         h(
           "div",
           { class: "row" },
-          h("button", { onclick: () => void change(`Grant a permission to ${role}`, "Grant", fields(), "role-grant", grantWords, { role }) }, "Grant permission"),
+          h("button", { onclick: () => void change(`Grant a permission to ${plainName(role)}`, "Grant", fields(), "role-grant", grantWords, { role }) }, "Grant permission"),
           h("button", { class: "danger", onclick: () => void remove("Remove this role?", "role-delete", { role }, command("role", "delete", role)) }, "Remove"),
         ),
     );
@@ -138,8 +140,6 @@ export function access(main) {
   function grantLine(role, { kind, span }, mayChange) {
     const kinds = { read: "Read:", write: "Write:", readwrite: "Read and write:" };
     const { from, to } = span;
-    const all = from === "\0" && to === "\0";
-    const what = all ? "all keys" : span.prefix ? ["prefix ", h("code", {}, name(from))] : to === "" ? ["key ", h("code", {}, name(from))] : to === "\0" ? ["all keys from ", h("code", {}, name(from)), " onwards"] : [h("code", {}, name(from)), " up to ", h("code", {}, name(to))];
     const covered = h("div", { class: "soft" });
     const showKeys = () =>
       void load(covered, async () => {
@@ -150,9 +150,9 @@ export function access(main) {
         if (to === "") return found ? "This key exists." : "This key does not exist.";
         /** @type {Children} */
         const { entries } = await call("children", { span: only, prefix: "", separator: "", revision });
-        const examples = entries.slice(0, EXAMPLES).flatMap((entry) => ("key" in entry ? [h("li", { class: "mono cut" }, name(entry.key))] : []));
+        const examples = entries.slice(0, EXAMPLES).flatMap((entry) => ("key" in entry ? [h("li", { class: "mono" }, name(entry.key))] : []));
         // Warn about a prefix that ends in a letter or digit: `/app` also covers `/apple`, which is rarely intended.
-        const isLoose = span.prefix && !/[^\p{L}\p{N}]$/u.test(plainName(from));
+        const isLoose = span.prefix && typeof from === "string" && /[\p{L}\p{N}]$/u.test(from);
         return [
           `${count(found)} keys${examples.length ? ", such as" : ""}`,
           h("ul", {}, examples),
@@ -165,9 +165,9 @@ export function access(main) {
       h(
         "div",
         { class: "row" },
-        h("span", { class: "grow" }, `${kinds[kind]} `, what),
+        h("span", { class: "grow" }, `${kinds[kind]} `, inWords(span)),
         h("button", { class: "quiet", onclick: showKeys }, "Show keys"),
-        mayChange && h("button", { class: "quiet", "aria-label": `Revoke this permission from ${role}`, onclick: () => void remove("Revoke this permission?", "role-revoke", { role, span: { from, to } }, command("role", "revoke-permission", role, ...spanWords(span))) }, "×"),
+        mayChange && h("button", { class: "quiet", "aria-label": `Revoke this permission from ${plainName(role)}`, onclick: () => void remove("Revoke this permission?", "role-revoke", { role, span: { from, to } }, command("role", "revoke-permission", role, ...spanWords(span))) }, "×"),
       ),
       covered,
     );

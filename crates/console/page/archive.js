@@ -1,10 +1,11 @@
 // "Search the archive": the changes in the backup archive, with their times, users and diffs.
 
-import { count, name } from "./bytes.js";
+import { count } from "./bytes.js";
 import { call } from "./calls.js";
 import { command } from "./command.js";
 import { differences } from "./differences.js";
 import { fill, h } from "./dom.js";
+import { escapedName, name } from "./names.js";
 import { facts, message, notifyOnError } from "./session.js";
 
 /** @import { ArchiveFound, ArchiveQuery, ArchiveRow } from "./types.d.ts" */
@@ -67,7 +68,7 @@ function findings(found, searchEverything) {
 /** @param {ArchiveRow} archived */
 function row(archived) {
   const diffs = h("div", { class: "stack" });
-  const details = h("details", {}, h("summary", {}, archived.summary), diffs);
+  const details = h("details", {}, h("summary", {}, escapedName(archived.summary)), diffs);
   details.addEventListener("toggle", () => fill(diffs, changes(archived)), { once: true });
 
   const user = archived.user === null ? "unknown" : name(archived.user);

@@ -1,15 +1,17 @@
 // The view "Keys": the key tree, and the selected key next to it.
 
-import { clock, count, identified, identity, name } from "./bytes.js";
+import { clock, count, identified, identity } from "./bytes.js";
 import { call } from "./calls.js";
-import { ask, notify } from "./dialogs.js";
-import { command, spanWords } from "./command.js";
+import { notify } from "./dialogs.js";
 import { fill, h } from "./dom.js";
 import { go, hold, note } from "./frame.js";
 import { keyViews } from "./key-views.js";
 import { keyPane } from "./key.js";
 import { shortcut } from "./keyboard.js";
-import { facts, notifyOnError, problem } from "./session.js";
+import { name } from "./names.js";
+import { proposeDeleteSpan } from "./proposals.js";
+import { facts, notifyOnError, problem, recheckFacts } from "./session.js";
+import { inWords, mayWrite } from "./spans.js";
 import { tree } from "./tree.js";
 
 /** @import { Now, Octets, Span } from "./types.d.ts" */
@@ -32,10 +34,15 @@ export function browse(main, place) {
   const trunk = h("div", { class: "trunk", "aria-busy": "true" }, h("p", { class: "soft waiting", role: "status" }, "Loading …"));
   const split = h("div", { class: "split" });
 
+  const mayCreate = facts().writable.length > 0;
+  /** The key in the pane. @type {Octets | null} */
+  let shown = null;
+
   const keys = tree({ choose: (key) => void open(key), chooseFolder, renew });
   const pane = keyPane({
     close: () => {
       pane.leave();
+      shown = null;
       welcome();
       split.classList.remove("reading");
       note("keys", "");
@@ -49,6 +56,7 @@ export function browse(main, place) {
   async function open(key) {
     if (!(await pane.isFree())) return;
     note("keys", identity(key));
+    shown = key;
     keys.mark(key);
     split.classList.add("reading");
     pane.show(key, false, past);
@@ -60,6 +68,7 @@ export function browse(main, place) {
 
   async function create() {
     if (!(await pane.isFree())) return;
+    shown = null;
     split.classList.add("reading");
     pane.create(prefix.value || lastFolder);
   }
@@ -67,40 +76,32 @@ export function browse(main, place) {
   let lastFolder = "";
 
   /**
-   * @param {Span & { prefix?: boolean }} span
+   * @param {Span} span the folder's keys that the tree shows, which a filter or a permission may have narrowed
    * @param {Octets} key
    */
   function chooseFolder(span, key) {
     lastFolder = typeof key === "string" ? key : "";
+    const start = span.prefix ? span.from : key;
     folder.hidden = false;
     fill(
       folder,
-      h("span", { class: "mono cut grow" }, name(key)),
-      h("button", { class: "quiet", onclick: () => go("space", identity(key)) }, "Sizes"),
-      h("button", { class: "quiet", onclick: () => go("changes", identity(key)) }, "Changes"),
-      !facts().readOnly && key !== "" && h("button", { class: "quiet", onclick: () => void notifyOnError(removeAll(span, key)) }, "Delete …"),
+      h("span", { class: "mono grow" }, span.prefix ? name(start) : inWords(span)),
+      h("button", { class: "quiet", onclick: () => go("space", identity(start)) }, "Sizes"),
+      h("button", { class: "quiet", onclick: () => go("changes", identity(start)) }, "Changes"),
+      !past && mayWrite(span) && key !== "" && h("button", { class: "quiet", onclick: () => void notifyOnError(removeAll(span)) }, "Delete …"),
     );
   }
 
-  /**
-   * @param {Span & { prefix?: boolean }} span
-   * @param {Octets} key
-   */
-  async function removeAll(span, key) {
-    const only = { from: span.from, to: span.to };
-    const [found] = (await call("counts", { spans: [only], revision: "0" })).counts;
+  /** @param {Span} span */
+  async function removeAll(span) {
+    const [found] = (await call("counts", { spans: [span], revision: "0" })).counts;
     if (found === null) return notify("Nothing was deleted, because the keys with this prefix could not be counted.", "bad");
     if (found === 0) return notify("There are no longer any keys with this prefix.");
-    const isDone = await ask({
-      title: `Delete ${count(found)} ${found === 1 ? "key" : "keys"}?`,
-      body: [h("p", {}, "This deletes all keys with the prefix ", h("code", {}, name(key)), !span.prefix && " that you have permission to read"), command("del", ...spanWords(span))],
-      action: "Delete",
-      danger: true,
-      typed: `delete ${found}`,
-      work: async () => void (await call("change/delete-span", { span: only, count: found })),
-    });
-    if (!isDone) return;
-    notify(`Deleted ${count(found)} keys. You can restore them on the Changes page until the history is compacted.`);
+
+    const outcome = await proposeDeleteSpan({ span, keys: found });
+    if (!outcome) return;
+
+    notify(`Deleted ${count(outcome.deleted)} keys. To restore them, use the Changes page before the history is compacted.`);
     folder.hidden = true;
     void refresh();
   }
@@ -116,9 +117,10 @@ export function browse(main, place) {
   let latest = 0;
   /** The revision that the user chose, or "" for the latest. */
   let past = "";
+  let lastSelection = "";
   async function refresh() {
     const mine = (latest += 1);
-    let wanted = revision.value.replaceAll(/\D/g, "");
+    let wanted = revision.value.replaceAll(/\D/g, "").replace(/^0+/, "");
     /** @type {Now} */
     let now;
     try {
@@ -134,17 +136,31 @@ export function browse(main, place) {
     trunk.ariaBusy = null;
     const isAhead = BigInt(wanted) > BigInt(now.revision);
     if (isAhead) wanted = "";
+    const isOtherRevision = past !== wanted;
     past = wanted;
+    if (isOtherRevision && shown !== null) void open(shown);
+
     if (!keys.node.isConnected) fill(trunk, keys.node, folder);
+    // The folder's actions apply to the keys that the tree showed when the folder was chosen.
+    const selection = JSON.stringify([past, separator.value, prefix.value]);
+    if (selection !== lastSelection) folder.hidden = true;
+    lastSelection = selection;
+
     keys.show({ revision: wanted || now.revision, separator: separator.value, prefix: prefix.value });
     fill(
       state,
       now.stale && h("p", { class: "note warn" }, "Writes are unavailable without a leader, and these keys may be stale. ", now.stale),
       isAhead && h("span", { class: "problem" }, "That revision does not exist yet."),
       h("span", { class: "soft grow" }, wanted ? `as of revision ${count(wanted)} · latest is ` : "revision ", count(now.revision), wanted ? "" : `, read at ${clock()}`),
-      !facts().readOnly && h("button", { class: "quiet", title: "Shortcut: n", onclick: () => void create() }, "New key"),
-      h("button", { class: "quiet", title: "Shortcut: r", onclick: () => void refresh() }, "Refresh"),
+      mayCreate && h("button", { class: "quiet", title: "Shortcut: n", onclick: () => void create() }, "New key"),
+      h("button", { class: "quiet", title: "Shortcut: r", onclick: reload }, "Refresh"),
     );
+  }
+
+  /** Also reloads the user's permissions, which decide the roots of the tree. */
+  function reload() {
+    void refresh();
+    void recheckFacts();
   }
 
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -167,10 +183,10 @@ export function browse(main, place) {
 
   ends.push(
     shortcut("/", "Filter by prefix", () => prefix.focus()),
-    shortcut("r", "Refresh the keys", () => void refresh()),
+    shortcut("r", "Refresh the keys", reload),
     shortcut("k", "Focus the key tree", () => keys.focus()),
   );
-  if (!facts().readOnly) ends.push(shortcut("n", "New key", () => void create()));
+  if (mayCreate) ends.push(shortcut("n", "New key", () => void create()));
 
   const tools = h("div", { class: "stack tree-tools" }, keyViews("keys"), h("div", { class: "row" }, h("label", { class: "grow" }, "Prefix", prefix), h("label", {}, "Separator", separator), h("label", {}, "Revision", revision)), state);
   fill(split, h("section", { class: "side", "aria-label": "All keys" }, tools, trunk), pane.node);
@@ -182,6 +198,8 @@ export function browse(main, place) {
   if (place) void open(identified(place));
   return () => {
     main.classList.remove("whole");
+    clearTimeout(timer);
+    latest += 1;
     pane.leave();
     for (const end of ends) end();
   };

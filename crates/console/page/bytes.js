@@ -5,14 +5,11 @@ import { h } from "./dom.js";
 /** @import { Octets } from "./types.d.ts" */
 /** @import { Child } from "./dom.js" */
 
-/** Invisible characters, and characters that change the text direction. */
-export const ODD = /[\p{Control}\p{Default_Ignorable_Code_Point}\u2028\u2029\ufff9-\ufffb]/u;
+/** Invisible characters, unusual spaces, and characters that change the text direction. */
+export const ODD = /[\p{Control}\p{Default_Ignorable_Code_Point}\u00a0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u2800\u3000\ufff9-\ufffb]/u;
 
 /** Matches a run of such characters in a value, where tabs and line breaks are ordinary. */
 export const HIDDEN = new RegExp(`((?:(?!\\t|\\n|\\r\\n)${ODD.source})+)`, "u");
-
-/** Matches a leading or trailing space, which the user would not notice in a key name. */
-const BARE = /^ | $/;
 
 /**
  * Encodes bytes as a unique string, for use in URLs and as a map key.
@@ -62,76 +59,29 @@ export function toBase64(bytes) {
 }
 
 /**
- * Renders a key. Invisible characters are escaped and highlighted.
- * @param {Octets} octets
- * @returns {Child[]}
- */
-export function name(octets) {
-  const text = written(octets);
-  return text.map(([part, odd]) => (odd ? h("span", { class: "odd" }, part) : part));
-}
-
-/**
  * Renders the text of a value. Invisible characters other than tabs and line breaks are escaped and highlighted.
  * @param {string} text
  * @returns {Child[]}
  */
 export function revealed(text) {
   // The matches are at the odd positions.
-  return text.split(HIDDEN).map((part, place) => (place % 2 === 0 ? part : h("span", { class: "odd" }, Array.from(part, escaped).join(""))));
+  return text.split(HIDDEN).map((part, place) => (place % 2 === 0 ? part : h("span", { class: "odd" }, Array.from(part, escapeCharacter).join(""))));
 }
+
+/** @type {Record<string, string>} */
+const SHORT_ESCAPES = { "\n": "\\n", "\t": "\\t", "\\": "\\\\" };
 
 /** @param {string} character */
-function escaped(character) {
-  if (character === "\n") return "\\n";
-  if (character === "\t") return "\\t";
-
+export function escapeCharacter(character) {
   const code = /** @type {number} */ (character.codePointAt(0));
-  const digits = (/** @type {number} */ length) => code.toString(16).padStart(length, "0");
-  if (code <= 0xff) return `\\x${digits(2)}`;
-  return code <= 0xffff ? `\\u${digits(4)}` : `\\U${digits(8)}`;
+  if (code < 0x80) return SHORT_ESCAPES[character] ?? escapeByte(code);
+
+  const digits = code.toString(16);
+  return code <= 0xffff ? `\\u${digits.padStart(4, "0")}` : `\\U${digits.padStart(8, "0")}`;
 }
 
-/**
- * Like `name`, but returns a plain string.
- * @param {Octets} octets
- */
-export function plainName(octets) {
-  return written(octets)
-    .map(([part]) => part)
-    .join("");
-}
-
-/**
- * @param {Octets} octets
- * @returns {[string, boolean][]}
- */
-function written(octets) {
-  if (typeof octets === "string" && !ODD.test(octets) && !BARE.test(octets)) return [[octets, false]];
-  /** @type {[string, boolean][]} */
-  const parts = [];
-  const add = (/** @type {string} */ part, /** @type {boolean} */ odd) => {
-    const last = parts.at(-1);
-    if (last && last[1] === odd) last[0] += part;
-    else parts.push([part, odd]);
-  };
-  if (typeof octets === "string") {
-    const [start, end] = [octets.length - octets.trimStart().length, octets.trimEnd().length];
-    let place = 0;
-    for (const character of octets) {
-      const isBare = character === " " && (place < start || place >= end);
-      place += character.length;
-      if (!ODD.test(character) && !isBare) add(character, false);
-      else add(escaped(character), true);
-    }
-  } else {
-    for (const byte of toBytes(octets)) {
-      if (byte >= 0x20 && byte < 0x7f) add(String.fromCharCode(byte), false);
-      else add(`\\x${byte.toString(16).padStart(2, "0")}`, true);
-    }
-  }
-  return parts;
-}
+/** @param {number} byte */
+export const escapeByte = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
 
 /**
  * Returns the part of a key that follows a prefix.

@@ -1,16 +1,18 @@
 // The view "Changes": past and live changes under a prefix. Deleted keys can be restored here.
 
 import { archiveSearch } from "./archive.js";
-import { count, identified, identity, name, plainName, size } from "./bytes.js";
+import { count, identified, identity, size } from "./bytes.js";
 import { call } from "./calls.js";
-import { command, done, restoreLine, spanWords } from "./command.js";
+import { command, copied, line, spanWords } from "./command.js";
 import { notify } from "./dialogs.js";
 import { fill, h, throttled } from "./dom.js";
 import { watch } from "./live.js";
-import { beginning, everything, facts, load, message } from "./session.js";
-import { startingWith } from "./tree.js";
+import { name, plainName } from "./names.js";
+import { proposeRestore } from "./proposals.js";
+import { load, notifyOnError } from "./session.js";
+import { mayWrite, nothingReadable, only, readable } from "./spans.js";
 
-/** @import { Change, Changes, MassDeletion, Octets } from "./types.d.ts" */
+/** @import { Change, Changes, MassDeletion, Octets, Span, Watched } from "./types.d.ts" */
 
 /** The maximum number of changes shown. */
 const MAX_RESULTS = 1_000;
@@ -23,8 +25,9 @@ const MAX_LIVE_MASS_DELETIONS = 100;
  * @param {string} place
  */
 export function changes(main, place) {
-  const key = (place && identified(place)) || beginning();
-  const isText = typeof key === "string";
+  const key = identified(place);
+  // An input field drops line breaks.
+  const isText = typeof key === "string" && !/[\r\n]/.test(key);
   const prefix = h("input", { class: "mono", value: isText ? key : plainName(key), placeholder: "All keys", "aria-label": "Prefix", spellcheck: "false", readonly: !isText });
   const back = h("select", { "aria-label": "History" }, [1_000, 10_000, 100_000].map((revisions) => h("option", { value: revisions }, `last ${count(revisions)} revisions`)));
   if (place) back.value = "10000";
@@ -40,15 +43,12 @@ export function changes(main, place) {
   /** The mass deletions whose keys are listed. @type {Set<string>} */
   const expanded = new Set();
   let revision = "0";
+  /** The listed ranges, each with the last revision that has been read. @type {{ span: Span, revision: string }[]} */
+  let sources = [];
   /** The status line that describes the list. */
   let about = "";
   /** @type {(() => void) | null} */
   let stop = null;
-
-  const span = () => {
-    const wanted = isText ? prefix.value : key;
-    return wanted ? startingWith(wanted) : everything();
-  };
 
   const drawSoon = throttled(draw);
   function draw() {
@@ -76,7 +76,7 @@ export function changes(main, place) {
 
   /** @param {Change} change */
   function row(change) {
-    const act = change.deleted && !facts().readOnly && h("button", { onclick: () => void restore(change) }, "Restore");
+    const act = change.deleted && mayWrite(only(change.key)) && h("button", { onclick: () => void notifyOnError(restore(change)) }, "Restore");
     return h(
       "tr",
       {},
@@ -110,34 +110,41 @@ export function changes(main, place) {
 
   /** @param {Change} change */
   async function restore({ key, revision }) {
-    try {
-      const before = String(BigInt(revision) - 1n);
-      const { conflict } = await call("change/restore", { key, revision: before, seen: "0" });
-      if (conflict) return notify("Nothing was restored, because the key has been created again.", "bad");
-      notify(done("Restored the key with its last value.", restoreLine(key, before, false)));
-      if (!stop) void read();
-    } catch (error) {
-      notify(message(error), "bad");
-    }
+    const outcome = await proposeRestore({ key, revision: String(BigInt(revision) - 1n), replaced: null });
+    if (!outcome) return;
+    if (outcome.conflict) return notify("Nothing was restored, because the key has been created again.", "bad");
+
+    notify("Restored the key with its last value.");
+    if (!stop) void read();
   }
 
   function read() {
     end();
     live.disabled = true;
     return load(result, async (isLatest) => {
+      const spans = readable(isText ? prefix.value : key);
+      if (spans.length === 0) return h("p", { class: "note" }, nothingReadable());
+
       const now = await call("now");
-      /** @type {Changes} */
-      const answer = await call("changes", { span: span(), revision: now.revision, back: back.value, deletions: deletions.checked });
+      /** @type {Changes[]} */
+      const answers = await Promise.all(spans.map((span) => call("changes", { span, revision: now.revision, back: back.value, deletions: deletions.checked })));
       // A newer request has superseded this one.
       if (!isLatest()) return [];
+
       revision = now.revision;
-      known = answer.changes;
-      masses = answer.massDeletions ?? [];
-      const left = answer.count > known.length ? ` The newest ${count(known.length)} of ${count(answer.count)} are shown.` : "";
-      about = `From revision ${count(answer.from)} to ${count(revision)}.${left}${answer.compacted ? " Earlier revisions have been compacted." : ""}`;
+      sources = spans.map((span) => ({ span, revision }));
+      known = newest(answers.flatMap((answer) => answer.changes));
+      masses = answers.flatMap((answer) => answer.massDeletions ?? []);
+
+      const total = answers.reduce((sum, answer) => sum + answer.count, 0);
+      const from = answers.map((answer) => answer.from).reduce(later);
+      const left = total > known.length ? ` The newest ${count(known.length)} of ${count(total)} are shown.` : "";
+      about = `From revision ${count(from)} to ${count(revision)}.${left}${answers.some((answer) => answer.compacted) ? " Earlier revisions have been compacted." : ""}`;
       draw();
       live.disabled = false;
-      return [note, h("div", { class: "card table" }, h("table", { class: "changes folds" }, list)), command("watch", `--rev=${answer.from}`, ...spanWords(span()))];
+
+      const commands = spans.map((span) => line(["watch", `--rev=${from}`, ...spanWords(span)]));
+      return [note, h("div", { class: "card table" }, h("table", { class: "changes folds" }, list)), copied(commands.join("\n"))];
     });
   }
 
@@ -154,23 +161,30 @@ export function changes(main, place) {
       return drawSoon();
     }
     live.setAttribute("aria-pressed", "true");
-    const watched = isText ? prefix.value : key;
-    stop = watch("changes", span(), revision, ({ changes = [], leftOut, ended }) => {
-      if (ended) {
-        end();
-        say(`Live updates stopped: ${ended}`);
-        return;
-      }
-      revision = changes.at(-1)?.revision ?? revision;
-      // Apply the "Deletions only" filter before the list is cut to `MAX_RESULTS`. Otherwise puts would push deletions
-      // out of the list.
-      const wanted = deletions.checked ? changes.filter((change) => change.deleted) : changes;
-      known = [...wanted.reverse(), ...known].slice(0, MAX_RESULTS);
-      masses = [...masses, ...massDeletions(changes, watched, Boolean(leftOut))].slice(-MAX_LIVE_MASS_DELETIONS);
-      about = `Live: up to revision ${count(revision)}.${leftOut ? ` ${count(leftOut)} changes arrived too fast to be shown.` : ""}`;
-      drawSoon();
-    });
+    const stops = sources.map((source, place) => watch(`changes-${place}`, source.span, source.revision, (update) => hear(source, update)));
+    stop = () => stops.forEach((stop) => stop());
     say("Live: changes appear as they happen.");
+  }
+
+  /**
+   * @param {(typeof sources)[0]} source
+   * @param {Watched} update
+   */
+  function hear(source, { changes = [], leftOut, ended }) {
+    if (ended) {
+      end();
+      return say(`Live updates stopped: ${ended}`);
+    }
+
+    source.revision = changes.at(-1)?.revision ?? source.revision;
+    revision = later(revision, source.revision);
+    // Apply the "Deletions only" filter before the list is cut to `MAX_RESULTS`. Otherwise puts would push deletions
+    // out of the list.
+    const wanted = deletions.checked ? changes.filter((change) => change.deleted) : changes;
+    known = newest([...wanted.toReversed(), ...known]);
+    masses = [...masses, ...massDeletions(changes, source.span.prefix ? source.span.from : "", Boolean(leftOut))].slice(-MAX_LIVE_MASS_DELETIONS);
+    about = `Live: up to revision ${count(revision)}.${leftOut ? ` ${count(leftOut)} changes arrived too fast to be shown.` : ""}`;
+    drawSoon();
   }
 
   const form = h("form", { class: "card row" }, h("label", { class: "grow wide-field" }, "Prefix", prefix), h("label", {}, "History", back), h("label", { class: "check" }, deletions, "Deletions only"), h("button", { class: "main" }, "Show"), live);
@@ -182,6 +196,14 @@ export function changes(main, place) {
   fill(main, h("div", { class: "stack wide" }, form, archive, result));
   void read();
   return end;
+}
+
+/** @type {(one: string, other: string) => string} */
+const later = (one, other) => (BigInt(one) > BigInt(other) ? one : other);
+
+/** @param {Change[]} changes */
+function newest(changes) {
+  return changes.toSorted((one, other) => Number(BigInt(other.revision) - BigInt(one.revision))).slice(0, MAX_RESULTS);
 }
 
 /**

@@ -323,7 +323,7 @@ export function cluster(main) {
     const text = "A member's data is inconsistent with the others. Replace that member first, because the cluster accepts writes again as soon as the alarm is disarmed.";
     const isGrave = alarms.some(({ kind }) => kind !== "NOSPACE");
     if (isGrave && !(await ask({ title: "Disarm all alarms?", body: [h("p", {}, text), command("alarm", "disarm")], action: "Disarm", danger: true }))) return;
-    if (await attempt(() => call("change/disarm"), done("Disarmed the alarms.", line(["alarm", "disarm"])))) void poll();
+    if (await attempt(() => call("change/disarm", { kinds: alarms.map(({ kind }) => kind) }), done("Disarmed the alarms.", line(["alarm", "disarm"])))) void poll();
   }
 
   fill(main, h("div", { class: "stack wide" }, h("div", { class: "row" }, h("h1", { class: "grow" }, "Members"), age), place));

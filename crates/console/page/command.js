@@ -1,6 +1,6 @@
 // Builds the `etcdctl` commands that are equivalent to the page's actions.
 
-import { ODD, toBytes } from "./bytes.js";
+import { ODD, escapeByte, toBytes } from "./bytes.js";
 import { notify } from "./dialogs.js";
 import { fill, h } from "./dom.js";
 import { facts } from "./session.js";
@@ -26,7 +26,7 @@ export function quote(octets) {
   const characters = Array.from(toBytes(octets), (byte) => {
     // dash does not know $'…', and would end the string at \'.
     const isPlain = byte >= 0x20 && byte < 0x7f && byte !== 0x27 && byte !== 0x5c;
-    return isPlain ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`;
+    return isPlain ? String.fromCharCode(byte) : escapeByte(byte);
   });
   return `$'${characters.join("")}'`;
 }
@@ -70,7 +70,7 @@ export function keyWords(...keys) {
 
 /**
  * Returns the arguments that select a key range in `get`, `del` and `watch`.
- * @param {Span & { prefix?: boolean }} span
+ * @param {Span} span
  * @returns {Octets[]}
  */
 export function spanWords({ from, to, prefix }) {
@@ -111,10 +111,10 @@ export function done(text, line) {
  * Returns the command that restores an old value.
  * @param {Octets} key
  * @param {string} revision the revision from which to read the value
- * @param {boolean} exists whether the key exists, in which case it keeps its lease
+ * @param {string | null} lease
  */
-export function restoreLine(key, revision, exists) {
-  return copyLine([`--rev=${revision}`], key, exists ? ["--ignore-lease"] : [], key);
+export function restoreLine(key, revision, lease) {
+  return copyLine([`--rev=${revision}`], key, lease ? [`--lease=${lease}`] : [], key);
 }
 
 /**
@@ -170,7 +170,7 @@ export function renameCommand({ key, value, revision, lease }, to) {
 /** @param {Octets} octets */
 function goQuote(octets) {
   if (typeof octets === "string") return JSON.stringify(octets);
-  return `"${Array.from(toBytes(octets), (byte) => `\\x${byte.toString(16).padStart(2, "0")}`).join("")}"`;
+  return `"${Array.from(toBytes(octets), escapeByte).join("")}"`;
 }
 
 /**

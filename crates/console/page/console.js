@@ -9,6 +9,7 @@ import { doctor } from "./doctor.js";
 import { fill, h } from "./dom.js";
 import { frame } from "./frame.js";
 import { leases } from "./leases.js";
+import { name as userName } from "./names.js";
 import { overview } from "./overview.js";
 import { search } from "./search.js";
 import { Refusal } from "./calls.js";
@@ -47,14 +48,14 @@ const forReaders = (show) =>
 const state = h("div", { class: "facts" });
 
 function draw() {
-  const { name, user, readOnly, authentication, endpoints } = facts();
+  const { name, user, readOnly, authentication, endpoints, problem } = facts();
   const isPlain = endpoints.some((endpoint) => !endpoint.startsWith("https:") && !/^(http:\/\/)?(127\.|localhost|\[::1\]|unix)/.test(endpoint));
   fill(
     state,
     name && h("a", { class: "tag cut cluster-name", href: "#overview", title: name }, name),
     h("span", { class: "tag cut", title: endpoints.join("\n") }, endpoints.length > 1 ? `${endpoints.length} endpoints` : (endpoints[0] ?? "")),
     readOnly && h("span", { class: "tag warn" }, "read only"),
-    user ? h("a", { class: "tag", href: "#account", title: "The current user" }, user) : authentication && h("a", { class: "tag warn", href: "#account" }, "log in"),
+    user ? h("a", { class: "tag", href: "#account", title: "The current user" }, userName(user)) : (authentication || problem?.code === "login") && h("a", { class: "tag warn", href: "#account" }, "log in"),
     authentication === false && h("span", { class: "tag warn", title: "Any client that reaches the cluster can read and write all keys" }, "no authentication"),
     isPlain && h("span", { class: "tag warn", title: "The connection from the console to the cluster does not use TLS" }, "not encrypted"),
   );
@@ -77,8 +78,12 @@ const views = [
 ];
 
 const page = frame({ name: "etcd console", command: "etcdctl console", views, facts: state });
-onFacts(() => {
+onFacts(async (effect) => {
   draw();
+  if (effect === "valid" || (effect === "outdated" && !(await page.isFree()))) return;
+
+  // An open dialog belongs to the view, and perhaps to another user.
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   page.show();
 });
 follow(page.warn);

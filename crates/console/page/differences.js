@@ -1,6 +1,6 @@
 // A line-by-line diff of two values.
 
-import { dump, revealed, toBytes } from "./bytes.js";
+import { dump, escapeCharacter, identity, revealed, toBytes } from "./bytes.js";
 import { h } from "./dom.js";
 import { indent, isJson } from "./formats.js";
 
@@ -13,40 +13,102 @@ import { indent, isJson } from "./formats.js";
 const MAX_PAIRS = 4_000_000;
 /** The number of context lines around a difference. */
 const AROUND = 3;
-/** Longer values are truncated before they are compared. */
-const MAX_LENGTH = 400_000;
+/** Of consecutive removed or added lines, only this many are shown. */
+const MAX_RUN = 300;
+const MAX_SHOWN_LINES = 2_000;
+const MAX_LINE_LENGTH = 2_000;
+/** A shortened line starts this many characters before its difference. */
+const LEAD = 100;
+
+/** @typedef {["=" | "-" | "+", string]} Line */
 
 /**
- * Returns the offset from which to compare long texts: shortly before their first difference.
  * @param {Octets} old
  * @param {Octets} now
  */
-function beginning(old, now) {
-  if (typeof old !== "string" || typeof now !== "string" || Math.max(old.length, now.length) <= MAX_LENGTH) return 0;
-  let same = 0;
-  while (same < old.length && old[same] === now[same]) same += 1;
-  return Math.max(0, same - 200);
+export function differences(old, now) {
+  if (identity(old) === identity(now)) return h("p", { class: "soft" }, "The values are identical.");
+
+  const { compared, isSpacing } = compareValues(old, now);
+  const { rows, isShortened } = excerpt(compared, isSpacing);
+  return h(
+    "div",
+    { class: "stack" },
+    isSpacing && h("p", { class: "soft" }, "Only whitespace differs."),
+    h("div", { class: "differences mono", tabindex: "0", "aria-label": "Differences" }, rows),
+    isShortened && h("p", { class: "soft" }, "The values are long, so some differences may not be shown."),
+  );
 }
 
 /**
- * Splits a value into lines. JSON is indented first, and binary data becomes a hex dump.
- * @param {Octets} value
- * @param {number} start
+ * Compares binary data as hex dumps, and JSON in indented form unless that hides all differences.
+ * @param {Octets} old
+ * @param {Octets} now
  */
-function lines(value, start) {
-  if (value === "") return [];
-  if (typeof value !== "string") return dump(toBytes(value).subarray(0, MAX_LENGTH / 4)).split("\n");
-  const text = value.slice(start, start + MAX_LENGTH);
-  return (isJson(text) ? indent(text) : text).split("\n");
+function compareValues(old, now) {
+  const compareTexts = (/** @type {string} */ left, /** @type {string} */ right, end = "\n") => compare(left ? left.split(end) : [], right ? right.split(end) : []);
+  if (typeof old !== "string" || typeof now !== "string") return { compared: compareTexts(dump(toBytes(old)), dump(toBytes(now))), isSpacing: false };
+
+  const [left = "", right = ""] = [old, now].map((text) => (isJson(text) ? indent(text) : null) ?? text);
+  if (left === right) return { compared: compareTexts(old, now), isSpacing: true };
+
+  const hasOnlyCrlf = [left, right].every((text) => !/(?<!\r)\n/.test(text));
+  return { compared: compareTexts(left, right, hasOnlyCrlf ? "\r\n" : "\n"), isSpacing: false };
+}
+
+/**
+ * Renders the changed lines and their context.
+ * @param {Line[]} compared
+ * @param {boolean} isSpacing whether to reveal all spaces and tabs of a changed line, instead of those at its end
+ */
+function excerpt(compared, isSpacing) {
+  const [removed = "", added = ""] = ["-", "+"].map((wanted) => compared.find(([mark]) => mark === wanted)?.[1]);
+  let firstDifference = 0;
+  while (firstDifference < removed.length && removed[firstDifference] === added[firstDifference]) firstDifference += 1;
+
+  /** @type {HTMLElement[]} */
+  const rows = [];
+  let isShortened = false;
+  let isSkipping = false;
+  let run = 0;
+  for (const [place, [mark, line]] of compared.entries()) {
+    run = compared[place - 1]?.[0] === mark ? run + 1 : 1;
+    const isChanged = mark !== "=";
+    const isNear = isChanged || compared.slice(Math.max(0, place - AROUND), place + AROUND + 1).some(([mark]) => mark !== "=");
+    if (!isNear || rows.length >= MAX_SHOWN_LINES || (isChanged && run > MAX_RUN)) {
+      if (!isSkipping) rows.push(h("div", { class: "soft" }, "  …"));
+      isSkipping = true;
+      isShortened ||= isChanged;
+      continue;
+    }
+
+    const isLong = line.length > MAX_LINE_LENGTH;
+    const start = isLong && (line === removed || line === added) ? Math.max(0, firstDifference - LEAD) : 0;
+    const text = `${start > 0 ? "…" : ""}${line.slice(start, start + MAX_LINE_LENGTH)}${start + MAX_LINE_LENGTH < line.length ? "…" : ""}`;
+    if (isChanged) rows.push(h("div", { class: mark === "+" ? "new" : "old" }, `${mark} `, withSpaces(text, isSpacing ? /([ \t]+)/ : /([ \t]+)$/)));
+    else rows.push(h("div", {}, "  ", revealed(text)));
+    isSkipping = false;
+    isShortened ||= isChanged && isLong;
+  }
+  return { rows, isShortened };
+}
+
+/**
+ * @param {string} line
+ * @param {RegExp} spaces captures the spaces to reveal
+ */
+function withSpaces(line, spaces) {
+  const visible = (/** @type {string} */ space) => (space === " " ? "·" : escapeCharacter(space));
+  return line.split(spaces).map((part, place) => (place % 2 === 0 ? revealed(part) : h("span", { class: "odd" }, Array.from(part, visible).join(""))));
 }
 
 /**
  * Marks each line as unchanged (`=`), removed (`-`) or added (`+`).
  * @param {string[]} old
  * @param {string[]} now
- * @returns {["=" | "-" | "+", string][]}
+ * @returns {Line[]}
  */
-export function compare(old, now) {
+function compare(old, now) {
   let start = 0;
   while (start < old.length && start < now.length && old[start] === now[start]) start += 1;
   let end = 0;
@@ -63,10 +125,10 @@ export function compare(old, now) {
  * Computes the diff from the longest common subsequence, with the standard dynamic programming table.
  * @param {string[]} left
  * @param {string[]} right
- * @returns {["=" | "-" | "+", string][]}
+ * @returns {Line[]}
  */
 function middle(left, right) {
-  /** @type {["=" | "-" | "+", string][]} */
+  /** @type {Line[]} */
   const out = [];
   const width = right.length + 1;
   const isSmall = left.length * right.length <= MAX_PAIRS;
@@ -95,25 +157,4 @@ function middle(left, right) {
     }
   }
   return out;
-}
-
-/**
- * @param {Octets} old
- * @param {Octets} now
- */
-export function differences(old, now) {
-  const start = beginning(old, now);
-  const compared = compare(lines(old, start), lines(now, start));
-  const near = compared.map((_, place) => compared.slice(Math.max(0, place - AROUND), place + AROUND + 1).some(([mark]) => mark !== "="));
-  if (!near.includes(true)) {
-    return h("p", { class: "soft" }, old === now || JSON.stringify(old) === JSON.stringify(now) ? "The values are identical." : "No differences to show: either only whitespace differs, or the values are too long to be compared in full.");
-  }
-  // A carriage return at the end of a line matters only if the line endings have changed.
-  const hasCrlf = (/** @type {Octets} */ value) => typeof value === "string" && value.includes("\r\n");
-  const visible = (/** @type {string} */ line) => (old === "" || hasCrlf(old) === hasCrlf(now) ? line.replace(/\r$/, "") : line);
-  const shown = compared.flatMap(([mark, line], place) => {
-    if (near[place]) return [h("div", { class: mark === "+" ? "new" : mark === "-" ? "old" : "" }, revealed(`${mark === "=" ? " " : mark} ${visible(line)}`))];
-    return near[place - 1] || place === 0 ? [h("div", { class: "soft" }, "  …")] : [];
-  });
-  return h("div", { class: "differences mono", tabindex: "0", "aria-label": "Differences" }, shown);
 }

@@ -1,13 +1,12 @@
 // The value editor. A value is edited as text only if a textarea preserves it exactly, and otherwise in hexadecimal.
 
-import { HIDDEN, fromBytes, identity, plainName, revealed, size, toBytes } from "./bytes.js";
-import { call } from "./calls.js";
-import { putCommand } from "./command.js";
+import { HIDDEN, fromBytes, revealed, size, toBytes } from "./bytes.js";
 import { differences } from "./differences.js";
 import { ask, notify } from "./dialogs.js";
 import { fill, h } from "./dom.js";
 import { check, guess } from "./formats.js";
 import { shortcut } from "./keyboard.js";
+import { proposePut } from "./proposals.js";
 import { message } from "./session.js";
 
 /** @import { Entry, Octets } from "./types.d.ts" */
@@ -84,13 +83,7 @@ function unhex(text) {
  * @returns {{ node: HTMLElement, isChanged: () => boolean }}
  */
 export function editor({ entry, start = "", done, cancel, until }) {
-  /**
-   * The value that is currently stored in etcd and that saving will overwrite. `seen`, below, is the key's mod
-   * revision.
-   */
-  let value = entry?.value ?? "";
-  let seen = entry?.revision ?? "0";
-  const { isText, text, read } = form(value);
+  const { isText, text, read } = form(entry?.value ?? "");
   const key = h("input", { class: "mono", value: start, spellcheck: "false", autocomplete: "off", placeholder: "/app/config" });
   const area = h("textarea", { class: "editor", spellcheck: "false", "aria-label": "Value", rows: 16 });
   area.value = text;
@@ -100,6 +93,7 @@ export function editor({ entry, start = "", done, cancel, until }) {
   const tidy = h("button", { type: "button", hidden: true }, "Format");
   const lease = h("input", { class: "mono", "aria-label": "Lease", placeholder: "none", value: entry?.lease ?? "", size: 18, spellcheck: "false" });
   const invisible = h("div", { class: "contents" }, hiddenCharacters(text));
+  const conflict = h("div", { class: "contents" });
   const place = h("div", { class: "body stack" });
 
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -126,72 +120,48 @@ export function editor({ entry, start = "", done, cancel, until }) {
   format.addEventListener("change", examine);
   examine();
 
-  async function save() {
-    /** @type {Octets} */
-    let written;
-    const name = entry?.key ?? key.value;
-    const id = lease.value.trim();
+  /** @param {Entry | null} replaced the stored version that the user has seen and wants to overwrite */
+  async function save(replaced = entry ?? null) {
+    let change;
     try {
-      if (name === "") throw new Error("Enter a key name.");
-      if (id && !/^[0-9a-f]{1,16}$/i.test(id)) throw new Error("Enter the lease ID in hexadecimal, as shown on the Leases page.");
-      written = read(area.value);
+      change = { key: entry?.key ?? key.value, value: read(area.value), lease: leaseId(lease.value), replaced };
+      if (change.key === "") throw new Error("Enter a key name.");
     } catch (error) {
       return notify(message(error), "bad");
     }
-    // Keep the key's current lease if the user did not edit the lease field. `seen` is "0" if the key has been deleted
-    // since it was opened, and then there is no lease to keep.
-    const isKept = entry !== undefined && seen !== "0" && id === (entry.lease ?? "");
-    const input = { key: name, value: written, seen, lease: isKept ? null : id || "0" };
-    /** @type {{ conflict?: { entry: Entry | null } }} */
-    let answer = {};
-    const isSame = identity(written) === identity(value);
-    const isDone = await ask({
-      title: entry ? "Save this change?" : "Create this key?",
-      body: [
-        entry ? differences(value, written) : h("p", { class: "mono" }, plainName(name)),
-        isSame && !isKept && h("p", {}, "Only the lease changes."),
-        putCommand(name, written, id || null),
-      ],
-      action: entry ? "Save" : "Create",
-      work: async () => {
-        answer = await call("change/put", input);
-      },
-    });
-    if (!isDone) return;
-    if (answer.conflict) return settle(answer.conflict.entry, written, name);
-    notify(`Saved ${size(toBytes(written).length)}.`);
-    done(name);
+
+    const outcome = await proposePut(change);
+    if (!outcome) return;
+    if (outcome.conflict) return showConflict(change, outcome.conflict.entry);
+
+    notify(`Saved ${size(toBytes(change.value).length)}.`);
+    done(change.key);
   }
 
   /**
-   * Handles a write conflict: shows both values and lets the user choose.
+   * Shows both values and lets the user choose. Only the button in this notice overwrites the other value.
+   * @param {Parameters<typeof proposePut>[0]} mine
    * @param {Entry | null} theirs
-   * @param {Octets} mine
-   * @param {Octets} name
    */
-  function settle(theirs, mine, name) {
-    place.querySelector(".conflict")?.remove();
-    const over = async () => {
-      seen = theirs?.revision ?? "0";
-      value = theirs?.value ?? "";
-      conflict.remove();
-      await save();
-    };
-    const conflict = h(
+  function showConflict(mine, theirs) {
+    const cause = mine.replaced ? `another client ${theirs ? "changed" : "deleted"} this key while you were editing it` : "a key with this name already exists";
+    const notice = h(
       "div",
-      { class: "note warn stack conflict", role: "alert" },
-      h("strong", {}, theirs ? "Nothing was saved: another client changed this key while you were editing it." : "Nothing was saved: another client deleted this key while you were editing it."),
-      theirs?.value !== null && theirs !== null && [h("span", {}, "Changes from the current value to yours:"), differences(theirs.value ?? "", mine)],
+      { class: "note warn stack", role: "alert" },
+      h("strong", {}, `Nothing was saved: ${cause}.`),
+      theirs && theirs.value !== null && [h("span", {}, "Changes from the current value to yours:"), differences(theirs.value, mine.value)],
+      theirs && theirs.lease !== mine.lease && h("span", {}, theirs.lease ? `The key now has lease ${theirs.lease}.` : "The key now has no lease."),
       h(
         "div",
         { class: "row" },
-        h("button", { type: "button", onclick: () => void over() }, theirs ? "Overwrite with my value" : "Create it again"),
-        theirs && h("button", { type: "button", onclick: () => done(name) }, "Discard my changes"),
+        h("button", { type: "button", onclick: () => void save(theirs) }, theirs ? "Overwrite with my value" : "Create it again"),
+        theirs && h("button", { type: "button", onclick: () => done(mine.key) }, "Discard my changes"),
       ),
     );
-    place.prepend(conflict);
-    conflict.scrollIntoView({ block: "nearest" });
+    fill(conflict, notice);
+    notice.scrollIntoView({ block: "nearest" });
   }
+  key.addEventListener("input", () => fill(conflict));
 
   until(shortcut("Ctrl+s", "Save", () => void save()));
   const typed = () => [key.value, area.value, lease.value].join("\0");
@@ -202,6 +172,7 @@ export function editor({ entry, start = "", done, cancel, until }) {
   };
   fill(
     place,
+    conflict,
     !entry && h("label", {}, "Key", key),
     !isText && h("p", { class: "note" }, "This value is not plain text, so it is edited in hexadecimal to preserve every byte."),
     h("div", { class: "row" }, isText && h("span", { class: "narrow-field" }, format), verdict, tidy),
@@ -215,11 +186,13 @@ export function editor({ entry, start = "", done, cancel, until }) {
 }
 
 /**
- * Returns the warning that is shown before a Kubernetes object is changed.
- * @param {Entry} entry
+ * Converts the content of the lease field to the form in which the server sends lease IDs.
+ * @param {string} typed
  */
-export function unchecked({ kind }) {
-  return (kind.kubernetes || kind.encrypted) && h("p", { class: "note warn" }, "This is a Kubernetes object. Changing it here bypasses the API server's validation. Use kubectl if you can.");
+function leaseId(typed) {
+  const digits = typed.trim().toLowerCase();
+  if (!/^[0-9a-f]{0,16}$/.test(digits)) throw new Error("Enter the lease ID in hexadecimal, as shown on the Leases page.");
+  return /^0*$/.test(digits) ? null : digits.padStart(16, "0");
 }
 
 /** Asks whether to discard unsaved input. */

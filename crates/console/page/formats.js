@@ -8,11 +8,11 @@ import { h } from "./dom.js";
 /** @typedef {"json" | "yaml" | "toml" | "text"} Format */
 
 /** A JSON token: a string, a number or literal, or punctuation. */
-const TOKEN = /"(?:[^"\\]|\\.)*"|[^\s{}[\]:,"]+|[{}[\]:,]/g;
+const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[^\s{}[\]:,"]+|[{}[\]:,]/g;
 /** The number of leading characters that are used to guess the format. */
 const GUESS_LENGTH = 10_000;
-/** Longer texts get no syntax highlighting. */
-const COLOURED = 200_000;
+/** JSON that is nested more deeply is not indented, because the result would grow with the square of the depth. */
+const MAX_DEPTH = 50;
 
 /** @param {string} text */
 export function isJson(text) {
@@ -56,6 +56,7 @@ export async function check(format, text) {
 
 /**
  * Indents JSON, with one member per line. Tokens are kept as they are, including long numbers and duplicate names.
+ * Returns null if it is nested too deeply.
  * @param {string} json
  */
 export function indent(json) {
@@ -63,10 +64,11 @@ export function indent(json) {
   let out = "";
   const newLine = () => `\n${"  ".repeat(depth)}`;
   const tokens = json.match(TOKEN) ?? [];
-  tokens.forEach((token, place) => {
+  for (const [place, token] of tokens.entries()) {
     const next = tokens[place + 1];
     if (token === "{" || token === "[") {
       depth += 1;
+      if (depth > MAX_DEPTH) return null;
       out += token;
       if (next !== "}" && next !== "]") out += newLine();
     } else if (token === "}" || token === "]") {
@@ -75,27 +77,26 @@ export function indent(json) {
       out += before === "{" || before === "[" ? token : newLine() + token;
     } else if (token === ",") out += token + newLine();
     else out += token === ":" ? ": " : token;
-  });
+  }
   return out;
 }
 
 /**
- * Adds syntax highlighting to JSON, and reveals invisible characters. A long text is returned as it is, for the caller to cut.
+ * Adds syntax highlighting to JSON, and reveals invisible characters.
  * @param {string} json
  * @returns {Child[]}
  */
 export function colour(json) {
-  if (json.length > COLOURED) return [json];
   /** @type {Child[]} */
   const parts = [];
   let end = 0;
   for (const match of json.matchAll(TOKEN)) {
     const [token] = match;
-    parts.push(json.slice(end, match.index));
+    parts.push(revealed(json.slice(end, match.index)));
     end = match.index + token.length;
     const isName = token.startsWith('"') && /^\s*:/.test(json.slice(end, end + 20));
     const kind = isName ? "name" : token.startsWith('"') ? "string" : /^[\w-]/.test(token) ? "word" : "";
     parts.push(kind ? h("span", { class: `json-${kind}` }, revealed(token)) : token);
   }
-  return [...parts, json.slice(end)];
+  return [...parts, revealed(json.slice(end))];
 }

@@ -2,15 +2,17 @@
 
 import { archiveSearch } from "./archive.js";
 import { count, size } from "./bytes.js";
-import { call } from "./calls.js";
-import { command, copied, keyWords, restoreLine } from "./command.js";
+import { Refusal, call } from "./calls.js";
+import { command, keyWords } from "./command.js";
 import { differences } from "./differences.js";
-import { ask, notify } from "./dialogs.js";
+import { notify } from "./dialogs.js";
 import { h } from "./dom.js";
-import { unchecked } from "./editor.js";
-import { facts, load, notifyOnError } from "./session.js";
+import { proposeRestore } from "./proposals.js";
+import { load, notifyOnError } from "./session.js";
+import { mayWrite, only } from "./spans.js";
+import { valueView } from "./value.js";
 
-/** @import { Entry, History, Version } from "./types.d.ts" */
+/** @import { Changes, Entry, History, Version } from "./types.d.ts" */
 
 /**
  * @param {Entry} entry
@@ -30,38 +32,75 @@ export async function history(entry, now, reveal, done) {
   function choose(place) {
     [...list.querySelectorAll("button[aria-pressed]")].forEach((button, other) => button.setAttribute("aria-pressed", String(other === place)));
     const version = /** @type {Version} */ (versions[place]);
-    const before = versions[place + 1];
     void load(detail, async () => {
-      const now = await read(version.at);
-      const old = before ? await read(before.at) : null;
-      if (!now) return h("p", {}, "This version is no longer available.");
-      if (now.value === null) return h("p", { class: "note" }, "The value is hidden. Go back to the value and reveal it first.");
-      const isNewest = version.revision === entry.revision;
+      const chosen = await read(version.at);
+      if (!chosen) return h("p", {}, "This version is no longer available.");
+      if (chosen.value === null) return h("p", { class: "note" }, "The value is hidden. Go back to the value and reveal it first.");
+
+      const old = await readPrevious(version);
+      const canRestore = version.revision !== entry.revision && mayWrite(only(key));
       return [
-        h("h3", {}, before ? `Changes in version ${count(version.version)}` : `Version ${count(version.version)}`),
-        differences(old?.shown ?? old?.value ?? "", now.shown ?? now.value),
-        !isNewest && !facts().readOnly && h("div", { class: "row" }, h("button", { onclick: () => void restore(version) }, "Restore this version")),
+        old && h("h3", {}, `Changes in version ${count(version.version)}`),
+        old && (old.value === null ? h("p", { class: "note" }, "The previous value is hidden.") : differences(old.shown ?? old.value, chosen.shown ?? chosen.value)),
+        canRestore && h("div", { class: "row" }, h("button", { onclick: () => void notifyOnError(restore(version)) }, "Restore this version")),
+        h("h3", {}, `Value of version ${count(version.version)}`),
+        valueView(chosen),
         command("get", `--rev=${version.at}`, ...keyWords(key)),
       ];
     });
   }
 
+  /** Returns null if the version created the key, or if its predecessor is compacted. @param {Version} version */
+  async function readPrevious({ version, revision }) {
+    try {
+      return version === "1" ? null : await read(previous(revision));
+    } catch (error) {
+      if (error instanceof Refusal && error.code === "compacted") return null;
+      throw error;
+    }
+  }
+
   /** @param {Version} version */
   async function restore(version) {
-    /** @type {{ conflict?: object }} */
-    let answer = {};
-    const isDone = await ask({
-      title: `Restore version ${count(version.version)}?`,
-      body: [h("p", {}, "The value of the selected version is written as a new version. The current value stays in the history."), unchecked(entry), copied(restoreLine(key, version.at, true))],
-      action: "Restore",
-      work: async () => {
-        answer = await call("change/restore", { key, revision: version.at, seen: entry.revision });
-      },
-    });
-    if (!isDone) return;
-    if (answer.conflict) notify("Nothing was restored: the key has changed since you read it.", "bad");
+    const outcome = await proposeRestore({ key, revision: version.at, replaced: entry });
+    if (!outcome) return;
+
+    if (outcome.conflict) notify("Nothing was restored: the key has changed since you read it.", "bad");
     else notify("Restored.");
     done();
+  }
+
+  /**
+   * Ends the list with a button that continues it.
+   * @param {string} label
+   * @param {() => Promise<void>} work
+   */
+  function offer(label, work) {
+    const button = h("button", {}, label);
+    const item = h("li", {}, button);
+    button.addEventListener("click", async () => {
+      button.disabled = true;
+      await notifyOnError(work().then(() => item.remove()));
+      button.disabled = false;
+    });
+    list.append(item);
+  }
+
+  /** @param {string} text */
+  const remark = (text) => list.append(h("li", { class: "soft" }, text));
+
+  /**
+   * Continues with the versions from before the key's last deletion. This scans the cluster's history, so it is done only on request.
+   * @param {string} created the revision at which the key was created
+   */
+  async function lookBefore(created) {
+    /** @type {Changes} */
+    const { changes, compacted } = await call("changes", { span: only(key), revision: previous(created), back: created, deletions: true });
+    const [deletion] = changes;
+    if (!deletion) return remark(compacted ? "None found. Older history has been compacted." : "The key did not exist before.");
+
+    remark(`Deleted at revision ${count(deletion.revision)}.`);
+    await more(previous(deletion.revision));
   }
 
   /** @param {string} revision */
@@ -70,7 +109,6 @@ export async function history(entry, now, reveal, done) {
     const page = await call("history", { key, revision });
     const first = versions.length;
     versions.push(...page.versions);
-    list.lastElementChild?.matches(".more") && list.lastElementChild.remove();
     page.versions.forEach((version, place) =>
       list.append(
         h(
@@ -85,20 +123,28 @@ export async function history(entry, now, reveal, done) {
         ),
       ),
     );
+
     const { next } = page;
-    if (next) list.append(h("li", { class: "more" }, h("button", { onclick: () => void notifyOnError(more(next)) }, "Load earlier versions")));
-    else {
-      const end = page.end === "compacted" ? "Earlier versions have been compacted." : "This is the first version.";
-      list.append(h("li", { class: "soft more" }, end));
-    }
+    const oldest = page.versions.at(-1);
+    if (next) offer("Load earlier versions", () => more(next));
+    else if (page.end === "created" && oldest) {
+      remark(`Created at revision ${count(oldest.revision)}.`);
+      offer("Look for earlier versions", () => lookBefore(oldest.revision));
+    } else if (page.end === "compacted") remark("Earlier versions have been compacted.");
   }
 
   await more(now);
   // No version was found. The revision at which the key was opened may have been compacted since, so try again from the
   // latest revision ("0").
-  if (versions.length === 0) await more("0");
+  if (versions.length === 0) {
+    list.replaceChildren();
+    await more("0");
+  }
   if (versions.length > 0) choose(0);
 
   const archive = archiveSearch(() => ({ key, reveal }));
   return [h("div", { class: "row" }, h("h2", { class: "grow" }, "History"), h("button", { onclick: done }, "Back to the value")), h("div", { class: "history" }, list, detail), archive];
 }
+
+/** @param {string} revision */
+const previous = (revision) => String(BigInt(revision) - 1n);

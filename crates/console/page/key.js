@@ -1,21 +1,21 @@
 // The pane that shows one key and offers the actions on it.
 
-import { count, dump, identity, name, plainName, revealed, size, toBase64, toBytes } from "./bytes.js";
+import { count, identity, size } from "./bytes.js";
 import { call } from "./calls.js";
-import { command, follows, keyWords, renameCommand } from "./command.js";
-import { ask, notify } from "./dialogs.js";
+import { command, keyWords } from "./command.js";
+import { notify } from "./dialogs.js";
 import { fill, h } from "./dom.js";
-import { askToLeave, editor, unchecked } from "./editor.js";
-import { colour, indent, isJson } from "./formats.js";
+import { askToLeave, editor } from "./editor.js";
 import { history } from "./history.js";
 import { shortcut } from "./keyboard.js";
 import { watch } from "./live.js";
-import { facts, load } from "./session.js";
+import { name, plainName } from "./names.js";
+import { proposeDelete, proposeRename } from "./proposals.js";
+import { load } from "./session.js";
+import { mayWrite, only } from "./spans.js";
+import { valueView } from "./value.js";
 
 /** @import { Entry, Octets } from "./types.d.ts" */
-
-/** Longer values are truncated until the user clicks "Show all". */
-const SHOWN = 100_000;
 
 /**
  * @param {object} options
@@ -69,10 +69,12 @@ export function keyPane({ close, changed, open }) {
       /** @type {{ entry: Entry | null, now: string, stale: string | null }} */
       const { entry, now, stale } = await call("get", at ? { key, reveal, revision: at } : { key, reveal });
       if (!isWanted()) return null;
-      if (!entry) return gone(key);
+      const past = at && h("p", { class: "note row" }, h("span", { class: "grow" }, `Showing revision ${count(at)}.`), h("button", { onclick: ifFree(() => show(key, reveal)) }, "Show current value"));
+      if (!entry) return gone(key, past);
+
       const notice = h("div", { class: "note warn row", role: "status", hidden: true });
       ends.push(
-        watch("key", { from: key, to: "" }, now, ({ changes, ended }) => {
+        watch("key", only(key), now, ({ changes, ended }) => {
           const last = changes?.at(-1);
           if (!last && !ended) return;
           notice.hidden = false;
@@ -84,15 +86,18 @@ export function keyPane({ close, changed, open }) {
         }),
       );
       const old = stale && h("p", { class: "note warn" }, "This value may be stale. ", stale);
-      const past = at && h("p", { class: "note row" }, h("span", { class: "grow" }, `Showing revision ${count(at)}.`), h("button", { onclick: ifFree(() => show(key, reveal)) }, "Show current value"));
       return [head(entry, at || now, reveal), old, past, notice, read(entry, at)];
     }, isWanted);
   }
 
-  /** @param {Octets} key */
-  function gone(key) {
+  /**
+   * @param {Octets} key
+   * @param {import("./dom.js").Child} [note]
+   */
+  function gone(key, note) {
     return [
       h("header", { class: "row" }, back(), h("h1", { class: "grow mono" }, name(key))),
+      note,
       h("div", { class: "empty" }, h("h2", {}, "Key not found"), h("p", {}, "If it was deleted, you can restore it in ", h("a", { href: `#changes/${encodeURIComponent(identity(key))}` }, "Changes"), " until the history is compacted.")),
     ];
   }
@@ -117,13 +122,14 @@ export function keyPane({ close, changed, open }) {
     const old = ifFree(() => void load(body(), () => history(entry, now, reveal, () => show(entry.key, reveal))));
     // Kubernetes objects cannot be edited here, because that would bypass the API server's validation.
     const isKubernetes = Boolean(entry.kind.kubernetes || entry.kind.encrypted);
-    if (!facts().readOnly && entry.value !== null && entry.kind.isText !== false && !isKubernetes) {
+    const isWritable = mayWrite(only(entry.key));
+    if (isWritable && entry.value !== null && entry.kind.isText !== false && !isKubernetes) {
       actions.push(h("button", { class: "main", onclick: edit, title: "Shortcut: e" }, "Edit"));
       ends.push(shortcut("e", "Edit the key", edit));
     }
     actions.push(h("button", { onclick: old, title: "Shortcut: h" }, "History"));
     ends.push(shortcut("h", "Show the key's history", old));
-    if (!facts().readOnly) {
+    if (isWritable) {
       // Do not offer to rename Kubernetes objects. Kubernetes finds an object by its etcd key, and also needs the
       // original key to decrypt an encrypted value.
       if (!isKubernetes) actions.push(h("button", { onclick: () => void rename(entry) }, "Rename"));
@@ -162,39 +168,23 @@ export function keyPane({ close, changed, open }) {
 
   /** @param {Entry} entry */
   async function rename(entry) {
-    const { key, revision } = entry;
-    const to = h("input", { class: "mono", value: typeof key === "string" ? key : "", required: true, autocomplete: "off", spellcheck: "false" });
-    const isDone = await ask({
-      title: "Rename this key?",
-      body: [h("label", {}, "New name", to), entry.lease && h("p", {}, "The key keeps its lease."), follows([to], () => renameCommand(entry, to.value))],
-      action: "Rename",
-      work: async () => void (await call("change/rename", { key, to: to.value, seen: revision })),
-    });
-    if (!isDone) return;
+    const to = await proposeRename(entry);
+    if (to === null) return;
+
     notify("Renamed.");
     changed();
-    open(to.value);
+    open(to);
   }
 
   /** @param {Entry} entry */
   async function remove(entry) {
-    /** @type {{ conflict?: object }} */
-    let answer = {};
-    const isDone = await ask({
-      title: "Delete this key?",
-      body: [h("p", { class: "mono" }, name(entry.key)), unchecked(entry), command("del", ...keyWords(entry.key))],
-      action: "Delete",
-      danger: true,
-      work: async () => {
-        answer = await call("change/delete", { key: entry.key, seen: entry.revision });
-      },
-    });
-    if (!isDone) return;
-    if (answer.conflict) {
+    const outcome = await proposeDelete(entry);
+    if (!outcome) return;
+    if (outcome.conflict) {
       notify("Nothing was deleted: the key has changed since you read it. Check its current value.", "bad");
       return show(entry.key);
     }
-    notify(["Deleted ", plainName(entry.key), ". You can restore it on the Changes page until the history is compacted."]);
+    notify(["Deleted ", plainName(entry.key), entry.lease ? "." : ". You can restore it on the Changes page until the history is compacted."]);
     changed();
     leave();
     fill(node, gone(entry.key));
@@ -225,39 +215,4 @@ export function keyPane({ close, changed, open }) {
       );
     },
   };
-}
-
-/**
- * Renders a value: JSON with syntax highlighting, text as it is, and binary data as a hex dump.
- * @param {Entry} entry
- */
-export function valueView(entry) {
-  const value = entry.value ?? "";
-  /** @type {Record<string, () => import("./dom.js").Child[]>} */
-  const formats = {};
-  const { shown } = entry;
-  if (shown) formats["Decoded"] = () => colour(shown);
-  if (typeof value === "string") {
-    if (isJson(value) && /^\s*[{[]/.test(value)) formats["Formatted"] = () => colour(indent(value));
-    formats["As stored"] = () => [value];
-  }
-  formats["Hexadecimal"] = () => [dump(toBytes(value))];
-  formats["Base64"] = () => [toBase64(toBytes(value))];
-  const place = h("pre", { class: "value", tabindex: "0", "aria-label": "Value" });
-  const choice = h("select", { "aria-label": "Display format", onchange: () => draw() }, Object.keys(formats).map((format) => h("option", {}, format)));
-  const note = h("div", { class: "row", hidden: true });
-
-  function draw(isWhole = false) {
-    const whole = /** @type {() => import("./dom.js").Child[]} */ (formats[choice.value])();
-    const [first] = whole;
-    const isCut = !isWhole && whole.length === 1 && typeof first === "string" && first.length > SHOWN;
-    const parts = isCut ? [String(first).slice(0, SHOWN)] : whole;
-    fill(place, parts.map((part) => (typeof part === "string" ? revealed(part) : part)));
-    note.hidden = !isCut;
-    if (isCut) fill(note, h("span", { class: "soft" }, "The value is truncated."), h("button", { onclick: () => draw(true) }, "Show all"));
-  }
-  draw();
-  if (value === "") return h("p", { class: "note soft" }, "The value is empty.");
-  const encrypted = entry.kind.encrypted && h("p", { class: "note" }, `Kubernetes has encrypted this value (${entry.kind.encrypted}): only its API server can decrypt it.`);
-  return h("div", { class: "stack" }, encrypted, h("div", { class: "row end" }, h("span", { class: "narrow-field" }, choice)), place, note);
 }

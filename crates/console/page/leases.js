@@ -1,10 +1,11 @@
 // The view "Leases": each lease's TTL and keys, and the holders of locks and elections.
 
-import { count, identity, name, plainName } from "./bytes.js";
+import { count, identity } from "./bytes.js";
 import { call } from "./calls.js";
 import { command, done, line } from "./command.js";
 import { ask } from "./dialogs.js";
 import { fill, h } from "./dom.js";
+import { name, plainName } from "./names.js";
 import { attempt, facts, load } from "./session.js";
 
 /** @import { Holder, Lease, Leases, Locks, Octets } from "./types.d.ts" */
@@ -67,7 +68,7 @@ export function leases(main) {
         body: [h("p", {}, `This immediately deletes ${count(lease.keyCount)} attached ${lease.keyCount === 1 ? "key" : "keys"}.`), command("lease", "revoke", lease.id)],
         action: "Revoke",
         danger: true,
-        work: () => call("change/revoke", { id: lease.id }),
+        work: () => call("change/revoke", { id: lease.id, count: lease.keyCount }),
       });
       if (isDone) again();
     };

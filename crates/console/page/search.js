@@ -1,13 +1,14 @@
 // The view "Search": searches keys and values at one revision.
 
-import { identity, name, revealed } from "./bytes.js";
+import { identity, revealed } from "./bytes.js";
 import { call } from "./calls.js";
 import { copied, line, quote, spanWords } from "./command.js";
 import { fill, h } from "./dom.js";
 import { keyViews } from "./key-views.js";
-import { scan } from "./scan.js";
-import { beginning, everything, load } from "./session.js";
-import { startingWith } from "./tree.js";
+import { name } from "./names.js";
+import { countKeys, scan } from "./scan.js";
+import { load } from "./session.js";
+import { nothingReadable, readable } from "./spans.js";
 
 /** @import { Found, Search, Span } from "./types.d.ts" */
 
@@ -17,7 +18,7 @@ const MAX_RESULTS = 1_000;
 /** @param {HTMLElement} main */
 export function search(main) {
   const text = h("input", { type: "search", "aria-label": "Search text", spellcheck: "false", required: true });
-  const below = h("input", { class: "mono", value: beginning(), placeholder: "All keys", "aria-label": "Prefix", spellcheck: "false" });
+  const below = h("input", { class: "mono", placeholder: "All keys", "aria-label": "Prefix", spellcheck: "false" });
   const values = h("input", { type: "checkbox" });
   values.checked = true;
   const exact = h("input", { type: "checkbox" });
@@ -39,17 +40,20 @@ export function search(main) {
     event.preventDefault();
     stop();
     void load(results, async () => {
-      const span = below.value ? startingWith(below.value) : everything();
+      const spans = readable(below.value);
+      if (spans.length === 0) return h("p", { class: "note" }, nothingReadable());
+
       // Copy the form's values, so that further typing does not affect the running search.
       const wanted = { text: text.value, expression: expression.checked, values: values.checked, caseless: !exact.checked };
       const { revision } = await call("now");
-      const [total] = (await call("counts", { spans: [span], revision })).counts;
+      const total = await countKeys(spans, revision);
       if (!results.isConnected) return null;
       const list = h("ul", { class: "found" });
       let found = 0;
       const running = scan({
+        spans,
         total,
-        ask: (after, signal) => call("search", { ...wanted, span, revision, after }, signal),
+        ask: (span, after, signal) => call("search", { ...wanted, span, revision, after }, signal),
         take: (/** @type {Search} */ piece) => {
           found += piece.found.length;
           list.append(...piece.found.map(place));
@@ -61,7 +65,7 @@ export function search(main) {
       const heading = h("h2", {}, "Searching");
       void running.done.then((isWhole) => found === 0 && fill(heading, isWhole ? "Nothing found" : "Nothing found so far"));
       stop = running.stop;
-      return [h("div", { class: "row" }, h("div", { class: "grow" }, heading), running.node), list, copied(likeGrep(wanted, span))];
+      return [h("div", { class: "row" }, h("div", { class: "grow" }, heading), running.node), list, copied(spans.map((span) => likeGrep(wanted, span)).join("\n"))];
     });
   });
 
@@ -73,7 +77,7 @@ export function search(main) {
 /**
  * Returns the equivalent `etcdctl get | grep` command.
  * @param {{ text: string, expression: boolean, values: boolean, caseless: boolean }} wanted
- * @param {Span & { prefix?: boolean }} span
+ * @param {Span} span
  */
 function likeGrep({ text, expression, values, caseless }, span) {
   const read = line(["get", ...(values ? [] : ["--keys-only"]), ...spanWords(span)]);

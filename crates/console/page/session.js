@@ -4,7 +4,7 @@ import { Refusal, call } from "./calls.js";
 import { notify } from "./dialogs.js";
 import { fill, h } from "./dom.js";
 
-/** @import { Facts, Span } from "./types.d.ts" */
+/** @import { Facts } from "./types.d.ts" */
 /** @import { Child } from "./dom.js" */
 
 /** @type {Facts} */
@@ -16,23 +16,48 @@ let known = {
   user: null,
   authentication: null,
   spans: [],
+  writable: [],
+  logoutNotice: null,
   backups: false,
   archive: false,
   problem: { code: "waiting", text: "Loading …" },
 };
-/** @type {Set<() => void>} */
+
+/**
+ * What new facts mean for the current view: it is `invalid`, it is `outdated` by other permissions, or it stays `valid`.
+ * @typedef {"invalid" | "outdated" | "valid"} Effect
+ */
+
+/** @type {Set<(effect: Effect) => void>} */
 const watchers = new Set();
+/** Announces a login or a logout to the other tabs, which share the session. */
+const otherTabs = new BroadcastChannel("session");
+otherTabs.addEventListener("message", () => void loadFacts());
 
 /** Returns what the server reported about itself, the cluster and the user. */
 export const facts = () => known;
 
-/** @param {() => void} watcher */
+/** @param {(effect: Effect) => void} watcher */
 export const onFacts = (watcher) => void watchers.add(watcher);
 
-/** @param {Facts} next */
-function learn(next) {
+/**
+ * @param {Facts} next
+ * @param {Effect} [effect]
+ */
+function learn(next, effect = "invalid") {
   known = next;
-  for (const watcher of watchers) watcher();
+  for (const watcher of watchers) watcher(effect);
+}
+
+/** Reloads the facts without disturbing the view, unless the user's permissions have changed. */
+export async function recheckFacts() {
+  const before = known;
+  /** @type {Facts | null} */
+  const next = await call("hello").catch(() => null);
+  if (!next || next.problem || next.authentication === null || known !== before) return;
+
+  const access = (/** @type {Facts} */ { spans, writable, problem }) => JSON.stringify([spans, writable, problem]);
+  learn({ ...next, backups: next.backups || known.backups }, access(next) === access(known) ? "valid" : "outdated");
 }
 
 export async function loadFacts() {
@@ -54,25 +79,8 @@ export function foundBackups() {
 
 export async function leave() {
   await call("logout");
+  otherTabs.postMessage("logout");
   await loadFacts();
-}
-
-/**
- * Returns the key range to use for "all keys". If the user's roles allow reading exactly one range, this is that range.
- * Otherwise it is the whole key space.
- * @returns {Span & { prefix?: boolean }}
- */
-export function everything() {
-  return known.spans.length === 1 ? /** @type {Span} */ (known.spans[0]) : { from: "\0", to: "\0" };
-}
-
-/**
- * Returns the prefix with which prefix fields start out. If the first range that the user may read is a prefix, it is
- * that prefix, and otherwise "".
- */
-export function beginning() {
-  const [first] = known.spans;
-  return first?.prefix && typeof first.from === "string" ? first.from : "";
 }
 
 /**
@@ -89,6 +97,7 @@ export function loginForm(reason = "", title = "Log in to this cluster") {
     "form",
     { class: "card stack login" },
     h("h2", {}, title),
+    known.logoutNotice && h("p", { class: "note" }, known.logoutNotice),
     h("p", { class: "soft" }, "The roles of this etcd user decide what you see here."),
     h("label", {}, "Name", name),
     h("label", {}, "Password", password),
@@ -100,6 +109,7 @@ export function loginForm(reason = "", title = "Log in to this cluster") {
     button.disabled = true;
     try {
       learn(await call("login", { name: name.value, password: password.value }));
+      otherTabs.postMessage("login");
     } catch (error) {
       fill(problem, message(error));
       button.disabled = false;
@@ -148,6 +158,9 @@ export function follow(warn) {
     );
     isBusy = false;
     warn(warning);
+    // Without a leader, the server could not read the user's permissions.
+    if (!warning && !known.problem && known.authentication === null) void recheckFacts();
+
     for (const [node, again] of [...missed]) {
       if (warning && node.isConnected) continue;
       missed.delete(node);

@@ -1,14 +1,15 @@
 // The view "Sizes": space usage by prefix, and the largest keys.
 
-import { clock, count, identified, identity, name, plainName, size } from "./bytes.js";
+import { clock, count, identified, identity, size } from "./bytes.js";
 import { call } from "./calls.js";
-import { command, spanWords } from "./command.js";
+import { copied, line, spanWords } from "./command.js";
 import { fill, h, throttled } from "./dom.js";
 import { go } from "./frame.js";
 import { keyViews } from "./key-views.js";
-import { scan } from "./scan.js";
-import { beginning, everything, load } from "./session.js";
-import { startingWith } from "./tree.js";
+import { name } from "./names.js";
+import { countKeys, scan } from "./scan.js";
+import { load } from "./session.js";
+import { nothingReadable, readable } from "./spans.js";
 
 /** @import { Measure, Octets } from "./types.d.ts" */
 
@@ -19,8 +20,8 @@ const LARGEST = 15;
  * @param {string} folder
  */
 export function space(main, folder) {
-  const prefix = folder ? identified(folder) : beginning();
-  const span = prefix ? startingWith(prefix) : everything();
+  const prefix = folder ? identified(folder) : "";
+  const spans = readable(prefix);
   const separator = localStorage.getItem("separator") ?? "/";
   /** @type {Map<string, { folder: Octets, keys: number, bytes: number }>} */
   const sums = new Map();
@@ -50,13 +51,16 @@ export function space(main, folder) {
   const place = h("div");
   fill(main, h("div", { class: "stack wide" }, keyViews("space"), place));
   void load(place, async () => {
+    if (spans.length === 0) return h("p", { class: "note" }, nothingReadable());
+
     const { revision } = await call("now");
-    const [total] = (await call("counts", { spans: [span], revision })).counts;
+    const total = await countKeys(spans, revision);
     // Do not start the scan if the user has left the view.
     if (!place.isConnected) return null;
     const running = scan({
+      spans,
       total,
-      ask: (after, signal) => call("measure", { span, prefix, separator, revision, after }, signal),
+      ask: (span, after, signal) => call("measure", { span, prefix, separator, revision, after }, signal),
       take: (/** @type {Measure} */ piece) => {
         let read = 0;
         for (const [folder, keys, bytes] of piece.folders) {
@@ -74,12 +78,12 @@ export function space(main, folder) {
     return h(
       "div",
       { class: "stack" },
-      h("div", { class: "row" }, h("h1", { class: "grow" }, prefix ? ["Space used under ", h("code", {}, plainName(prefix))] : "Space used by prefix"), up, running.node),
+      h("div", { class: "row" }, h("h1", { class: "grow" }, prefix ? ["Space used under ", h("code", {}, name(prefix))] : "Space used by prefix"), up, running.node),
       h("div", { class: "card table" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Prefix"), h("th", { class: "share" }), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Keys"))), folders)),
       h("h2", {}, "Largest keys"),
       h("div", { class: "card table" }, h("table", {}, keys)),
       h("p", { class: "soft" }, `Sizes of keys and values at ${clock()}. The database also holds earlier revisions until they are compacted.`),
-      command("get", "--count-only", "--write-out=fields", ...spanWords(span)),
+      copied(spans.map((span) => line(["get", "--count-only", "--write-out=fields", ...spanWords(span)])).join("\n")),
     );
   });
   return () => stop();

@@ -5,6 +5,7 @@ import { Refusal, call } from "./calls.js";
 import { chart } from "./chart.js";
 import { command } from "./command.js";
 import { fill, h, svg } from "./dom.js";
+import { escapedName } from "./names.js";
 import { problem } from "./session.js";
 
 /** @import { TopReport, TopRow } from "./types.d.ts" */
@@ -108,7 +109,7 @@ export function top(main) {
         return h("td", { class: value ? "number" : "number soft" }, value === null ? "–" : write(value));
       });
       // A long prefix wraps after a slash.
-      const name = row.name.split(/(?<=.\/)/).map((part) => [part, h("wbr")]);
+      const name = row.name.split(/(?<=.\/)/).map((part) => [escapedName(part), h("wbr")]);
       const canOpen = report.by === "prefix" && row.kind === "named";
       const label = canOpen ? h("button", { title: "Show its children", onclick: () => choose({ by: "namespace", filter: row.name }) }, name) : name;
       return h("tr", { class: row.kind }, h("td", { class: row.kind === "named" ? "mono" : "soft" }, label), h("td", {}, sparkline(row.load_history ?? [])), cells);

@@ -1,26 +1,29 @@
 // The key tree. Folders end at the separator, each level is loaded in pages, and only visible rows are DOM elements.
 
-import { withoutPrefix, count, fromBytes, identity, name, toBytes } from "./bytes.js";
+import { withoutPrefix, count, identity } from "./bytes.js";
 import { Refusal, call } from "./calls.js";
 import { h } from "./dom.js";
+import { nameAmong, plainName } from "./names.js";
 import { rows } from "./rows.js";
-import { everything, facts, message, retryAfterSilence } from "./session.js";
+import { message, retryAfterSilence } from "./session.js";
+import { compare, contains, inWords, isEverything, nothingReadable, readable } from "./spans.js";
 
 /** @import { Children, Octets, Span } from "./types.d.ts" */
 
 /**
- * A row of the tree. A `more` row is a placeholder that loads the next page when it is scrolled into view.
+ * A row of the tree. A `more` row is a placeholder that loads the next page when it is scrolled into view. A `gap`
+ * row stands for keys that were skipped on the way to a later key, and loads them when it is clicked.
  * @typedef {object} Row
- * @property {"folder" | "key" | "more" | "note"} kind
+ * @property {"folder" | "key" | "more" | "gap" | "note"} kind
  * @property {number} depth
  * @property {Octets} key the key, or a folder's prefix
  * @property {Octets} prefix the parent's prefix, which is omitted from the label
- * @property {Span & { prefix?: boolean }} [span]
+ * @property {Span} [span]
  * @property {boolean} [open]
  * @property {number | null} [count]
  * @property {string | null} [lease]
  * @property {Octets | null} [after]
- * @property {string} [text]
+ * @property {import("./dom.js").Child} [text]
  * @property {boolean} [busy]
  * @property {Row | false} [retry] replaces a note about a failed request when the cluster responds again
  */
@@ -32,7 +35,7 @@ const COUNTS = 24;
 /**
  * @param {object} options
  * @param {(key: Octets) => void} options.choose called when a key is opened
- * @param {(span: Span & { prefix?: boolean }, prefix: Octets) => void} options.chooseFolder
+ * @param {(span: Span, prefix: Octets) => void} options.chooseFolder
  * @param {() => boolean} options.renew reloads at the latest revision, unless the user chose a specific revision
  */
 export function tree({ choose, chooseFolder, renew }) {
@@ -76,7 +79,6 @@ export function tree({ choose, chooseFolder, renew }) {
       uncounted.add(row);
       queueMicrotask(() => void countFolders());
     }
-    const label = row.kind === "folder" || row.kind === "key" ? withoutPrefix(row.key, row.prefix) : "";
     const isShown = row.kind === "key" && shown !== null && identity(shown) === identity(row.key);
     return h(
       "div",
@@ -94,10 +96,20 @@ export function tree({ choose, chooseFolder, renew }) {
       },
       h("span", { class: "indent", style: { width: `${row.depth * 14}px` } }),
       h("span", { class: "turn", "aria-hidden": "true" }, row.kind === "folder" ? (row.open ? "▾" : "▸") : ""),
-      h("span", { class: "label cut", title: row.text }, row.text ?? (label === "" ? h("span", { class: "odd" }, "(no name)") : name(label))),
+      h("span", { class: "label", title: row.text ? null : plainName(row.key) }, label(index)),
       row.lease && h("span", { class: "tag", title: `Attached to lease ${row.lease}` }, "lease"),
       row.kind === "folder" && h("span", { class: "count" }, row.count === null || row.count === undefined ? "" : count(row.count)),
     );
+  }
+
+  /** @param {number} index */
+  function label(index) {
+    const row = /** @type {Row} */ (all[index]);
+    if (row.text) return h("span", { class: "cut" }, row.text);
+
+    const own = withoutPrefix(row.key, row.prefix);
+    const neighbours = [all[index - 1], all[index + 1]].flatMap((other) => (other?.depth === row.depth && !other.text ? [withoutPrefix(other.key, other.prefix)] : []));
+    return own === "" ? h("span", { class: "odd" }, "(no name)") : nameAmong(own, neighbours);
   }
 
   async function countFolders() {
@@ -127,8 +139,9 @@ export function tree({ choose, chooseFolder, renew }) {
   /**
    * Loads the next page of a level, and replaces its `more` row with the result.
    * @param {Row} more
+   * @param {Octets | null} [skipTo] a later key at which to start the page
    */
-  async function page(more) {
+  async function page(more, skipTo = null) {
     more.busy = true;
     read(1);
     const mine = generation;
@@ -141,7 +154,7 @@ export function tree({ choose, chooseFolder, renew }) {
         prefix: more.prefix,
         separator,
         revision,
-        after: more.after ?? null,
+        after: skipTo ?? more.after ?? null,
       });
       next = entries.map((entry) => {
         const shared = { depth: more.depth, prefix: more.prefix };
@@ -150,6 +163,7 @@ export function tree({ choose, chooseFolder, renew }) {
       });
       if (after !== null) next.push({ ...more, after, busy: false });
       else if (next.length === 0 && !more.after) next.push({ ...more, kind: "note", text: "No keys here." });
+      if (skipTo !== null) next.unshift(...gapBefore(skipTo, more, next[0]));
     } catch (error) {
       // The tree is read at a fixed revision, which may have been compacted since the page was opened. If so, reload
       // the tree at the latest revision.
@@ -178,24 +192,25 @@ export function tree({ choose, chooseFolder, renew }) {
     list.redraw();
   }
 
-  /**
-   * Takes one step towards showing the key in `sought`: expands the innermost loaded folder that contains the key, and
-   * scrolls to it.
-   */
+  /** Takes one step towards showing the key in `sought`: expands the folder or loads the page that contains it. */
   function seek() {
     const key = sought;
     if (key === null) return;
-    const isOnTheWay = (/** @type {Row} */ row) =>
-      row.kind === "folder" ? typeof key === "string" && typeof row.key === "string" && row.key !== "" && key.startsWith(row.key) : row.kind === "key" && identity(row.key) === identity(key);
-    const place = all.findLastIndex(isOnTheWay);
+
+    const place = all.findLastIndex((row) => leadsTo(row, key));
     const row = all[place];
-    if (!row) return;
-    if (row.kind === "folder" && !row.open) turn(row);
-    // Stop when the key is found, or when it is not in the first page of its folder. Loading further pages could mean
-    // reading a million keys that sort before it.
-    else if (row.kind === "key" || all[place + 1]?.kind !== "more") sought = null;
-    if (identity(row.key) === identity(key)) current = place;
-    list.reveal(place);
+    if (row?.kind === "more" || row?.kind === "gap") {
+      // Skip the pages in between, which could hold a million keys.
+      if (!row.busy) void page(row, row.after ? key : null);
+    } else if (row?.kind === "folder" && !row.open) {
+      turn(row);
+      seek();
+    } else {
+      sought = null;
+      if (!row) return;
+      if (identity(row.key) === identity(key)) current = place;
+      list.reveal(place);
+    }
   }
 
   /** @param {Row} row */
@@ -219,7 +234,9 @@ export function tree({ choose, chooseFolder, renew }) {
   function act(row) {
     if (row.kind === "folder") {
       turn(row);
-      if (row.open && row.span) chooseFolder(row.span, row.key);
+      if (row.span) chooseFolder(row.span, row.key);
+    } else if (row.kind === "gap") {
+      if (!row.busy) void page(row);
     } else if (row.kind === "key") {
       shown = row.key;
       list.redraw();
@@ -274,21 +291,10 @@ export function tree({ choose, chooseFolder, renew }) {
       sought = missed ?? shown;
       missed = null;
       current = 0;
-      const begin = (/** @type {Span & { prefix?: boolean }} */ span) =>
-        /** @type {Row} */ ({ kind: "more", depth: 0, key: "", prefix: "", span, text: "Loading …" });
-      const { spans } = facts();
-      if (what.prefix) all = [begin(startingWith(what.prefix))];
-      else if (spans.length === 0) all = [{ kind: "note", depth: 0, key: "", prefix: "", text: "This user cannot read any keys." }];
-      else if (spans.length === 1 && spans[0]?.from === "\0") all = [begin(everything())];
-      else {
-        // The ranges that the user's roles grant become the roots of the tree.
-        all = spans.map((span) => {
-          const isKey = span.to === "";
-          return { kind: isKey ? "key" : "folder", depth: 0, key: span.prefix || isKey ? span.from : "", prefix: "", span, ...label(span) };
-        });
-      }
+      all = roots(what.prefix);
       list.node.scrollTop = 0;
       list.resize(all.length);
+      seek();
     },
     /** @param {Octets} key */
     mark(key) {
@@ -300,22 +306,43 @@ export function tree({ choose, chooseFolder, renew }) {
   };
 }
 
-/** @param {Span & { prefix: boolean }} span */
-function label(span) {
-  if (span.prefix || span.to === "") return {};
-  return { text: span.to === "\0" ? `from ${String(span.from)} onwards` : `${String(span.from)} … ${String(span.to)}` };
+/**
+ * Returns the first rows of the tree. If the user may read only some of the keys, the readable ranges are its roots.
+ * @param {string} prefix
+ * @returns {Row[]}
+ */
+function roots(prefix) {
+  const top = { depth: 0, key: "", prefix: "" };
+  const spans = readable(prefix);
+  const [first] = spans;
+  if (!first) return [{ ...top, kind: "note", text: nothingReadable() }];
+  if (spans.length === 1 && (prefix !== "" || isEverything(first))) return [{ ...top, kind: "more", span: first, text: "Loading …" }];
+
+  return spans.map((span) => {
+    if (span.to === "") return { ...top, kind: "key", key: span.from };
+    return span.prefix ? { ...top, kind: "folder", key: span.from, span } : { ...top, kind: "folder", span, text: inWords(span) };
+  });
 }
 
 /**
- * Returns the range of all keys with this prefix. To get the end of the range, trailing 0xff bytes are dropped and the last byte is incremented.
- * @param {Octets} prefix
- * @returns {Span & { prefix: boolean }}
+ * Returns whether a row is the key, or stands for a range that contains it.
+ * @param {Row} row
+ * @param {Octets} key
  */
-export function startingWith(prefix) {
-  const bytes = toBytes(prefix);
-  if (bytes.length === 0) return { from: "\0", to: "\0", prefix: false };
-  const end = bytes.slice(0, bytes.findLastIndex((byte) => byte < 0xff) + 1);
-  if (end.length === 0) return { from: prefix, to: "\0", prefix: true };
-  end[end.length - 1] = /** @type {number} */ (end.at(-1)) + 1;
-  return { from: prefix, to: fromBytes(end), prefix: true };
+function leadsTo(row, key) {
+  if (row.kind === "key") return identity(row.key) === identity(key);
+  return row.kind !== "note" && row.span !== undefined && contains({ from: row.after ?? row.span.from, to: row.span.to }, key);
+}
+
+/**
+ * Returns a row for the keys that were skipped, if there can be any.
+ * @param {Octets} key the key at which the page started
+ * @param {Row} more the row that the page replaces
+ * @param {Row | undefined} first the page's first row, which may be a folder that begins before `key`
+ * @returns {Row[]}
+ */
+function gapBefore(key, more, first) {
+  const to = first?.kind === "folder" && first.span && compare(first.span.from, key) < 0 ? first.span.from : key;
+  if (!more.span || !more.after || compare(more.after, to) >= 0) return [];
+  return [{ ...more, kind: "gap", span: { from: more.span.from, to }, busy: false, text: "Load the keys in between" }];
 }

@@ -1,7 +1,7 @@
 // The types of the server's responses. 64-bit numbers are strings, and IDs are hexadecimal.
 
 export type Octets = string | { base64: string };
-export type Span = { from: Octets; to: Octets };
+export type Span = { from: Octets; to: Octets; prefix?: boolean };
 export type Problem = { code: string; text: string };
 
 export type Facts = {
@@ -13,13 +13,16 @@ export type Facts = {
   archive: boolean;
   user: string | null;
   authentication: boolean | null;
-  spans: (Span & { prefix: boolean })[];
+  /** The ranges that the user may read, and those that the user may write. */
+  spans: Span[];
+  writable: Span[];
+  logoutNotice: string | null;
   problem: Problem | null;
 };
 
 export type Now = { revision: string; stale: string | null };
 
-export type Folder = { folder: Octets; span: Span & { prefix: boolean } };
+export type Folder = { folder: Octets; span: Span };
 export type Leaf = { key: Octets; revision: string; lease: string | null };
 export type Children = { entries: (Folder | Leaf)[]; next: Octets | null };
 
@@ -56,7 +59,7 @@ export type Leases = { leases: Lease[]; count: number; next: string | null };
 export type Holder = { key: Octets; lease: string; seconds: number; created: string };
 export type Locks = { locks: { name: Octets; holders: Holder[] }[]; looked: number; denied: number; count: number };
 
-export type Grant = { kind: "read" | "write" | "readwrite"; span: Span & { prefix: boolean } };
+export type Grant = { kind: "read" | "write" | "readwrite"; span: Span };
 export type People = {
   on: boolean;
   whole: boolean;

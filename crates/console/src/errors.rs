@@ -11,6 +11,7 @@ const CODES: &[(&str, &str)] = &[
     ("invalid auth token", "login"),
     ("authentication failed, invalid user ID or password", "login"),
     ("permission denied", "denied"),
+    ("user name not found", "no-user"),
     ("mvcc: required revision has been compacted", "compacted"),
     ("mvcc: required revision is a future revision", "future"),
     ("mvcc: database space exceeded", "full"),
@@ -41,10 +42,14 @@ pub fn innermost(error: &Error) -> Error {
 pub fn refusal(settings: &Settings, client: &Client, error: &Error) -> Refusal {
     let error = &innermost(error);
     if let Some((_, code)) = CODES.iter().find(|(text, _)| error.is_server(text)) {
-        // Add a hint to the error, except for login errors. Their hints refer to command-line flags, which do not help
-        // a user of the login form.
-        let text = if *code == "login" { error.to_string() } else { advised(settings, &error.to_string()) };
-        return Refusal::new(code, text);
+        // The hints of etcdctl for these errors are about its flags and commands, so the console has its own.
+        let hint = match *code {
+            "compacted" => ". The cluster no longer has that revision. Choose a later one.",
+            "future" => ". The cluster has not reached that revision yet.",
+            "full" | "no-leader" => ". See the Doctor page for details.",
+            _ => "",
+        };
+        return Refusal::new(code, format!("{error}{hint}"));
     }
     if matches!(error.code(), Some(Code::DeadlineExceeded | Code::Unavailable)) {
         return match client.unreachable() {

@@ -25,6 +25,7 @@ mod endpoints;
 mod errors;
 mod kinds;
 mod outages;
+mod permissions;
 mod sessions;
 mod tabs;
 mod wire;
@@ -125,16 +126,20 @@ static FILES: &[File] = web::files![
     "key.js",
     "leases.js",
     "live.js",
+    "names.js",
     "outage.js",
     "overview.js",
+    "proposals.js",
     "quorum.js",
     "scan.js",
     "search.js",
     "session.js",
     "space.js",
+    "spans.js",
     "top.js",
     "traffic.js",
     "tree.js",
+    "value.js",
     "verdict.js",
 ];
 

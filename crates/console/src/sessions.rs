@@ -2,7 +2,7 @@
 //!
 //! After a login, a session uses that user's credentials. Before that, it uses the command line's credentials, unless
 //! other machines can reach the page. Passwords stay in this process's memory, because tokens expire and must be
-//! renewed.
+//! renewed. After a logout, it has no credentials at all.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use client::proto::etcdserverpb as pb;
 use client::{Client, Code, Credentials, Options, Rpc};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use web::{Caller, Refusal};
 
 use crate::Settings;
@@ -63,9 +63,33 @@ pub struct Sessions {
     /// The connection with the command line's credentials. It is opened on first use, because the cluster may be down
     /// at startup.
     default_connection: OnceCell<Connection>,
-    known: Mutex<HashMap<u64, Connection>>,
+    known: Mutex<HashMap<u64, Session>>,
     /// When the authentication status was last checked.
     asked: Mutex<Option<Instant>>,
+}
+
+/// What all tabs of a browser share. A login or a logout replaces it.
+#[derive(Default)]
+struct Session {
+    identity: Identity,
+    /// Nothing is sent. Its receivers wait until it is dropped.
+    lifetime: watch::Sender<()>,
+}
+
+#[derive(Clone, Default)]
+enum Identity {
+    #[default]
+    NotLoggedIn,
+    LoggedIn(Box<Connection>),
+    LoggedOut,
+}
+
+pub struct SessionEnd(watch::Receiver<()>);
+
+impl SessionEnd {
+    pub async fn wait(mut self) {
+        let _ = self.0.changed().await;
+    }
 }
 
 impl Sessions {
@@ -81,14 +105,13 @@ impl Sessions {
 
     /// Returns the caller's connection.
     pub async fn connection(&self, caller: &Caller) -> Result<Connection, Refusal> {
-        let known = self.known().get(&caller.visitor).cloned();
-        if let Some(connection) = known {
+        if let Identity::LoggedIn(connection) = self.identity(caller) {
             connection.follow_endpoints().await;
             if !self.settings.asks_who || self.is_auth_enabled(&connection).await {
-                return Ok(connection);
+                return Ok(*connection);
             }
         }
-        if self.settings.asks_who {
+        if !self.uses_command_line(caller) {
             return Err(Refusal::new("login", "Log in with your etcd user name and password."));
         }
         let Options { credentials, dial_timeout, .. } = self.settings.access.options.clone();
@@ -135,20 +158,51 @@ impl Sessions {
                  or make the console listen on 127.0.0.1, where it needs no login.",
             ));
         }
+        self.replace(caller, Identity::LoggedIn(Box::new(connection)));
+        Ok(())
+    }
+
+    /// Logs the caller's session out, which ends the watches of all its tabs.
+    pub fn logout(&self, caller: &Caller) {
+        self.replace(caller, Identity::LoggedOut);
+    }
+
+    /// Returns whether the caller acts with the command line's credentials.
+    pub fn uses_command_line(&self, caller: &Caller) -> bool {
+        !self.settings.asks_who && matches!(self.identity(caller), Identity::NotLoggedIn)
+    }
+
+    /// Returns the text for the login form of a caller who has logged out.
+    pub fn logout_notice(&self, caller: &Caller) -> Option<&'static str> {
+        let access = &self.settings.access;
+        let has_credentials =
+            !matches!(access.options.credentials, Credentials::None) || !access.tls.cert_file.is_empty();
+        match self.identity(caller) {
+            Identity::LoggedOut if has_credentials && !self.settings.asks_who => Some(
+                "You have logged out. To use the credentials of its command line again, restart the console.",
+            ),
+            Identity::LoggedOut => Some("You have logged out."),
+            Identity::NotLoggedIn | Identity::LoggedIn(_) => None,
+        }
+    }
+
+    pub fn end_of(&self, caller: &Caller) -> SessionEnd {
+        SessionEnd(self.known().entry(caller.visitor).or_default().lifetime.subscribe())
+    }
+
+    fn identity(&self, caller: &Caller) -> Identity {
+        self.known().get(&caller.visitor).map(|session| session.identity.clone()).unwrap_or_default()
+    }
+
+    fn replace(&self, caller: &Caller, identity: Identity) {
         let mut known = self.known();
         // The web server keeps only the newest `MOST_VISITORS` browser sessions. Drop the connections of older
         // sessions, and with them their passwords.
         known.retain(|visitor, _| visitor + web::MOST_VISITORS as u64 > caller.visitor);
-        known.insert(caller.visitor, connection);
-        Ok(())
+        known.insert(caller.visitor, Session { identity, ..Session::default() });
     }
 
-    /// Logs the caller's session out.
-    pub fn logout(&self, caller: &Caller) {
-        self.known().remove(&caller.visitor);
-    }
-
-    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Connection>> {
+    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Session>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

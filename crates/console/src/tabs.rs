@@ -1,4 +1,4 @@
-//! The event streams of browser tabs, and their watches. A watch is cancelled when its tab closes.
+//! The event streams of browser tabs, and their watches. A watch is cancelled when its tab closes or its session ends.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -13,14 +13,15 @@ use tokio::task::AbortHandle;
 use web::{Caller, Event, Refusal};
 
 use crate::errors::innermost;
-use crate::wire::{Id, Long, Span, octets};
+use crate::sessions::SessionEnd;
+use crate::wire::{LeaseId, Long, Span, octets};
 
 /// The number of events buffered for a tab.
 const QUEUE: usize = 64;
 /// The maximum number of changes in one event.
 const MAX_CHANGES: usize = 200;
-/// The maximum number of watches per tab. A view needs one or two.
-const MAX_WATCHES: usize = 16;
+/// The maximum number of watches per tab. A view needs one for each key range that the user may read.
+const MAX_WATCHES: usize = 1_024;
 
 #[derive(Default)]
 pub struct Tabs(Mutex<HashMap<Caller, Tab>>);
@@ -56,6 +57,7 @@ impl Tabs {
         client: &Client,
         span: &Span,
         revision: i64,
+        session_end: SessionEnd,
     ) -> Result<(), Refusal> {
         let mut tabs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let tab = tabs.get_mut(caller).ok_or(Refusal::new(
@@ -71,7 +73,17 @@ impl Tabs {
             start_revision: revision + 1,
             ..Default::default()
         };
-        let task = tokio::spawn(forward(client.watch(request), name.clone(), tab.events.clone()));
+        let forwarding = forward(client.watch(request), name.clone(), tab.events.clone());
+        let last = json!({ "watch": name, "ended": "the login has ended" });
+        let events = tab.events.clone();
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = session_end.wait() => {}
+                () = forwarding => return,
+            }
+            let _ = events.send(Event { name: "watch", data: last }).await;
+        });
         tab.watches.insert(name, Running(task.abort_handle()));
         Ok(())
     }
@@ -127,6 +139,6 @@ pub fn change(event: &mvccpb::Event) -> Option<Value> {
         "revision": Long(kv.mod_revision),
         "version": Long(kv.version),
         "size": kv.value.len(),
-        "lease": (kv.lease != 0).then(|| Id::lease(kv.lease)),
+        "lease": LeaseId::of(kv),
     }))
 }

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::proto::etcdserverpb as pb;
+use client::proto::mvccpb::KeyValue;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -60,7 +61,7 @@ impl<'de> Deserialize<'de> for Long {
     }
 }
 
-/// A member ID or lease ID, encoded in hexadecimal as `etcdctl` prints it.
+/// A member ID, encoded in hexadecimal as `etcdctl` prints it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Id(pub u64);
 
@@ -79,15 +80,26 @@ impl<'de> Deserialize<'de> for Id {
     }
 }
 
-impl Id {
-    /// Converts a lease ID, which is signed in the protobuf messages.
-    pub fn lease(id: i64) -> Self {
-        Self(id as u64)
-    }
+/// A lease ID, encoded as 16 hexadecimal digits as `etcdctl` prints it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseId(pub i64);
 
-    /// Converts back to a signed lease ID.
-    pub fn as_lease(self) -> i64 {
-        self.0 as i64
+impl LeaseId {
+    /// Returns the lease to which a key is attached.
+    pub fn of(kv: &KeyValue) -> Option<Self> {
+        (kv.lease != 0).then_some(Self(kv.lease))
+    }
+}
+
+impl Serialize for LeaseId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&format_args!("{:016x}", self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for LeaseId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Id::deserialize(deserializer).map(|id| Self(id.0 as i64))
     }
 }
 
@@ -139,7 +151,7 @@ mod tests {
     #[test]
     fn digits_are_kept() {
         assert_eq!(json!(Long(i64::MAX)), json!("9223372036854775807"));
-        assert_eq!(json!(Id::lease(-1)), json!("ffffffffffffffff"));
-        assert_eq!(serde_json::from_value::<Id>(json!("ffffffffffffffff")).unwrap().as_lease(), -1);
+        assert_eq!(json!([LeaseId(-1), LeaseId(10)]), json!(["ffffffffffffffff", "000000000000000a"]));
+        assert_eq!(serde_json::from_value::<LeaseId>(json!("ffffffffffffffff")).unwrap(), LeaseId(-1));
     }
 }

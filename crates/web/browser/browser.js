@@ -44,10 +44,34 @@ export function launch() {
  * @param {(page: Page) => Promise<void>} work
  * @param {{ width?: number, height?: number, dark?: boolean, expected?: RegExp }} [options] `expected` matches the errors that the test provokes
  */
-export async function visit(browser, url, work, { width = 1280, height = 800, dark = false, expected } = {}) {
+export async function visit(browser, url, work, { expected, ...screen } = {}) {
+  const page = await newPage(browser, screen);
+  try {
+    await visitIn(page, url, work, expected);
+  } finally {
+    await page.context().close();
+  }
+}
+
+/**
+ * Opens an empty page in a fresh browser context.
+ * @param {Browser} browser
+ * @param {{ width?: number, height?: number, dark?: boolean }} [screen]
+ */
+export async function newPage(browser, { width = 1280, height = 800, dark = false } = {}) {
   const context = await browser.newContext({ viewport: { width, height }, colorScheme: dark ? "dark" : "light", reducedMotion: "reduce" });
   context.setDefaultTimeout(60_000);
-  const page = await context.newPage();
+  return context.newPage();
+}
+
+/**
+ * Like `visit`, in a page that several tests share. That saves the start of a browser process.
+ * @param {Page} page
+ * @param {string} url
+ * @param {(page: Page) => Promise<void>} work
+ * @param {RegExp} [expected]
+ */
+export async function visitIn(page, url, work, expected) {
   /** @type {string[]} */
   const complaints = [];
   const hear = (/** @type {string} */ text) => expected?.test(text) || complaints.push(text);
@@ -60,8 +84,6 @@ export async function visit(browser, url, work, { width = 1280, height = 800, da
   } catch (error) {
     const seen = await page.locator("body").innerText().catch(() => "");
     throw new Error(`${error instanceof Error ? error.stack : error}\nBrowser errors: ${complaints.join("; ") || "none"}\nPage text:\n${seen.slice(0, 2_000)}`);
-  } finally {
-    await context.close();
   }
 }
 
@@ -82,7 +104,7 @@ function freePort() {
  * @param {string} program
  * @param {string[]} args
  * @param {RegExp} sign
- * @returns {Promise<{ line: string, end: () => Promise<void> }>}
+ * @returns {Promise<{ line: string, end: () => Promise<void>, signal: (name: NodeJS.Signals) => void }>}
  */
 export async function start(program, args, sign) {
   const child = spawn(join(/** @type {string} */ (programs), program), args, { stdio: ["ignore", "pipe", "pipe"] });
@@ -103,14 +125,14 @@ export async function start(program, args, sign) {
     child.once("error", reject);
     child.once("exit", () => reject(new Error(`${program} exited:\n${said.slice(-20).join("\n")}`)));
   });
-  return { line, end };
+  return { line, end, signal: (name) => void child.kill(name) };
 }
 
 /**
  * Starts a cluster with one member per name. Each member can be killed separately.
  * @param {string[]} names
  * @param {...string} flags
- * @returns {Promise<{ members: { url: string, end: () => Promise<void> }[], end: () => Promise<void> }>}
+ * @returns {Promise<{ members: ({ url: string } & Awaited<ReturnType<typeof start>>)[], end: () => Promise<void> }>}
  */
 export async function startCluster(names, ...flags) {
   const folder = await mkdtemp(join(tmpdir(), "retcd-pages-"));
@@ -121,7 +143,7 @@ export async function startCluster(names, ...flags) {
     plans.map(async ({ name, url, peer }) => {
       const args = ["--name", name, "--data-dir", join(folder, name), "--listen-client-urls", url, "--advertise-client-urls", url];
       const peers = ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", initial];
-      return { url, end: (await start("etcd", [...args, ...peers, ...flags], /ready to serve client requests/)).end };
+      return { url, ...(await start("etcd", [...args, ...peers, ...flags], /ready to serve client requests/)) };
     }),
   );
   const end = async () => {

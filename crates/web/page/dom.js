@@ -15,7 +15,7 @@
 export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   setAttributes(element, attributes);
-  element.append(...nodes(children));
+  append(element, children);
   return element;
 }
 
@@ -29,7 +29,7 @@ export function h(tag, attributes = {}, ...children) {
 export function svg(tag, attributes = {}, ...children) {
   const element = /** @type {SVGElement} */ (document.createElementNS("http://www.w3.org/2000/svg", tag));
   setAttributes(element, attributes);
-  element.append(...nodes(children));
+  append(element, children);
   return element;
 }
 
@@ -41,7 +41,7 @@ export function svg(tag, attributes = {}, ...children) {
  * @returns {E}
  */
 export function fill(element, ...children) {
-  element.replaceChildren(...nodes(children));
+  element.replaceChildren(append(document.createDocumentFragment(), children));
   return element;
 }
 
@@ -91,13 +91,15 @@ function setAttributes(element, attributes) {
 }
 
 /**
+ * Appends the children one by one, because there can be more than a call accepts as arguments.
+ * @param {ParentNode} parent
  * @param {Child[]} children
- * @returns {(Node | string)[]}
  */
-function nodes(children) {
-  return children.flatMap((child) => {
-    if (Array.isArray(child)) return nodes(child);
-    if (child === false || child === null || child === undefined) return [];
-    return [child instanceof Node ? child : String(child)];
-  });
+function append(parent, children) {
+  for (const child of children) {
+    if (Array.isArray(child)) append(parent, child);
+    else if (child instanceof Node) parent.append(child);
+    else if (child !== false && child !== null && child !== undefined && child !== "") parent.append(String(child));
+  }
+  return parent;
 }

@@ -79,7 +79,7 @@ function where() {
  * @param {string} options.command the command that starts this page's server
  * @param {View[]} options.views the first is the default
  * @param {HTMLElement} [options.facts] shown next to the name
- * @returns {{ show: () => void, warn: (warning: string) => void }} `show` renders the current view again; `warn` shows a banner above all views, or hides it if given an empty string
+ * @returns {{ show: () => void, isFree: () => Promise<boolean>, warn: (warning: string) => void }} `show` renders the current view again; `isFree` asks the user if that would discard input; `warn` shows a banner above all views, or hides it if given an empty string
  */
 export function frame({ name, command, views, facts }) {
   applyTheme(localStorage.getItem("theme") ?? "");
@@ -147,6 +147,7 @@ export function frame({ name, command, views, facts }) {
   show();
   return {
     show,
+    isFree: () => free(),
     warn(next) {
       warning = next;
       draw();

@@ -19,7 +19,7 @@ use web::Refusal;
 
 use super::users::shown;
 use crate::sessions::Connection;
-use crate::wire::{Id, Long, Octets, Span, octets, successor};
+use crate::wire::{LeaseId, Long, Octets, Span, octets, successor};
 
 /// The number of entries in a page. Scrolling loads the next page.
 const PAGE: usize = 500;
@@ -106,7 +106,7 @@ pub async fn children(connection: &Connection, asked: Children) -> Result<Value,
                     entries.push(json!({
                         "key": octets(&kv.key),
                         "revision": Long(kv.mod_revision),
-                        "lease": (kv.lease != 0).then(|| Id::lease(kv.lease)),
+                        "lease": LeaseId::of(kv),
                     }));
                 }
             }

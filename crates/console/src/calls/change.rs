@@ -13,10 +13,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use web::Refusal;
 
+use super::restorable::{Restore, old_version};
 use super::value::entry;
 use super::{objects, read};
 use crate::sessions::Connection;
-use crate::wire::{Id, Long, Octets, Span};
+use crate::wire::{Id, LeaseId, Long, Octets, Span};
 
 /// Dispatches a `change/…` call.
 pub async fn call(connection: &Connection, name: &str, input: Value) -> Result<Value, Refusal> {
@@ -32,7 +33,7 @@ pub async fn call(connection: &Connection, name: &str, input: Value) -> Result<V
             nothing(connection.ask(pb::CompactionRequest { revision: revision.0, physical: false }).await)
         }
         "defragment" => defragment(connection, read(input)?).await,
-        "disarm" => disarm(connection).await,
+        "disarm" => disarm(connection, read(input)?).await,
         "move-leader" => move_leader(connection, read(input)?).await,
         _ => auth_change(connection, name, read(input)?).await,
     };
@@ -59,45 +60,23 @@ struct Put {
     /// The mod revision that the user saw, or 0 if the key did not exist.
     seen: Long,
     /// The new lease, or `0` for none. If omitted, the key keeps its lease.
-    lease: Option<Id>,
+    lease: Option<LeaseId>,
 }
 
 async fn put(connection: &Connection, asked: Put) -> Result<Value, Refusal> {
     let request = pb::PutRequest {
-        lease: asked.lease.map_or(0, Id::as_lease),
+        lease: asked.lease.unwrap_or_default().0,
         ignore_lease: asked.lease.is_none() && asked.seen.0 != 0,
         ..client::Op::put(&asked.key.0, asked.value.0)
     };
     if_unchanged(connection, asked.key, asked.seen, Request::RequestPut(request)).await
 }
 
-#[derive(Deserialize)]
-struct Restore {
-    key: Octets,
-    /// The revision from which to read the value.
-    revision: Long,
-    seen: Long,
-}
-
-/// Restores an old value exactly. The value does not pass through the browser.
+/// Restores an old value exactly, with its lease. The value does not pass through the browser.
 async fn restore(connection: &Connection, asked: Restore) -> Result<Value, Refusal> {
-    let old = pb::RangeRequest { revision: asked.revision.0, ..client::Op::get(&asked.key.0) };
-    let old = connection.read(old).await?;
-    let Some(old) = old.kvs.into_iter().next() else {
-        return Err(Refusal::new(
-            "failed",
-            format!("The key did not exist at revision {}.", asked.revision.0),
-        ));
-    };
-    if kubeobject::Lifecycle::of(&old.key, &old.value).is_some_and(|object| object.is_terminating) {
-        return Err(Refusal::new(
-            "failed",
-            "Nothing was restored: this value has a deletionTimestamp, so Kubernetes would delete the object again. \
-             Use etcdctl backup undo, from the revision that requested the deletion.",
-        ));
-    }
-
-    put(connection, Put { key: asked.key, value: Octets(old.value), seen: asked.seen, lease: None }).await
+    let old = old_version(connection, &asked).await?;
+    let lease = Some(LeaseId(old.lease));
+    put(connection, Put { key: asked.key, value: Octets(old.value), seen: asked.seen, lease }).await
 }
 
 #[derive(Deserialize)]
@@ -202,18 +181,21 @@ async fn delete_span(connection: &Connection, asked: DeleteSpan) -> Result<Value
 
 #[derive(Deserialize)]
 struct Lease {
-    id: Option<Id>,
+    id: Option<LeaseId>,
     seconds: Option<i64>,
+    /// The number of attached keys that the user confirmed for deletion.
+    #[serde(default)]
+    count: usize,
 }
 
 async fn lease(connection: &Connection, name: &str, asked: Lease) -> Result<Value, Refusal> {
-    let id = asked.id.map_or(0, Id::as_lease);
+    let id = asked.id.unwrap_or_default().0;
     match name {
         "grant" => {
             let answer = connection
                 .ask(pb::LeaseGrantRequest { ttl: asked.seconds.unwrap_or_default(), id: 0 })
                 .await?;
-            Ok(json!({ "id": Id::lease(answer.id), "seconds": answer.ttl }))
+            Ok(json!({ "id": LeaseId(answer.id), "seconds": answer.ttl }))
         }
         "renew" => {
             let renewed =
@@ -222,7 +204,17 @@ async fn lease(connection: &Connection, name: &str, asked: Lease) -> Result<Valu
                 .map_err(|error| crate::errors::refusal(&connection.settings, &connection.client, &error))?;
             Ok(json!({ "seconds": renewed.ttl }))
         }
-        _ => nothing(connection.ask(pb::LeaseRevokeRequest { id }).await),
+        _ => {
+            let count = connection.ask(pb::LeaseTimeToLiveRequest { id, keys: true }).await?.keys.len();
+            if count > asked.count {
+                let text = format!(
+                    "Nothing was revoked: the lease now has {count} keys instead of {}. Refresh the list.",
+                    asked.count
+                );
+                return Err(Refusal::new("conflict", text));
+            }
+            nothing(connection.ask(pb::LeaseRevokeRequest { id }).await)
+        }
     }
 }
 
@@ -244,8 +236,20 @@ async fn defragment(connection: &Connection, asked: Defragment) -> Result<Value,
     nothing(done.map_err(|error| crate::errors::refusal(&connection.settings, &connection.client, &error)))
 }
 
-async fn disarm(connection: &Connection) -> Result<Value, Refusal> {
+#[derive(Deserialize)]
+struct Disarm {
+    /// The kinds of alarms that the user saw.
+    kinds: Vec<String>,
+}
+
+async fn disarm(connection: &Connection, asked: Disarm) -> Result<Value, Refusal> {
     let raised = connection.ask(pb::AlarmRequest::default()).await?.alarms;
+    let mut kinds = raised.iter().map(|raised| raised.alarm().as_str_name());
+    if let Some(new) = kinds.find(|kind| !asked.kinds.iter().any(|seen| seen == kind)) {
+        let text = format!("Nothing was disarmed: a member has just raised the {new} alarm.");
+        return Err(Refusal::new("conflict", text));
+    }
+
     for pb::AlarmMember { member_id, alarm } in &raised {
         let action = AlarmAction::Deactivate.into();
         connection.ask(pb::AlarmRequest { action, member_id: *member_id, alarm: *alarm }).await?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use web::Refusal;
 
 use crate::sessions::Connection;
-use crate::wire::{Id, Long, octets};
+use crate::wire::{LeaseId, Long, octets};
 
 /// The number of leases in a page. Each needs its own request.
 const PAGE: usize = 100;
@@ -22,18 +22,18 @@ const MAX_LEASES: usize = 1_000;
 #[derive(Deserialize)]
 pub struct Leases {
     /// The last lease of the previous page.
-    after: Option<Id>,
+    after: Option<LeaseId>,
 }
 
-async fn ids(connection: &Connection) -> Result<Vec<u64>, Refusal> {
+async fn ids(connection: &Connection) -> Result<Vec<i64>, Refusal> {
     let answer = connection.ask(pb::LeaseLeasesRequest {}).await?;
-    let mut ids: Vec<u64> = answer.leases.iter().map(|lease| lease.id as u64).collect();
+    let mut ids: Vec<i64> = answer.leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     Ok(ids)
 }
 
-async fn time_to_live(connection: &Connection, id: u64) -> Result<pb::LeaseTimeToLiveResponse, Refusal> {
-    connection.ask(pb::LeaseTimeToLiveRequest { id: id as i64, keys: true }).await
+async fn time_to_live(connection: &Connection, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Refusal> {
+    connection.ask(pb::LeaseTimeToLiveRequest { id, keys: true }).await
 }
 
 /// Returns one page of leases.
@@ -46,15 +46,18 @@ pub async fn leases(connection: &Connection, asked: Leases) -> Result<Value, Ref
         // The lease expired after it was listed.
         Ok(lease) if lease.ttl < 0 => None,
         Ok(lease) => Some(json!({
-            "id": Id(*id),
+            "id": LeaseId(*id),
             "seconds": lease.ttl,
             "granted": lease.granted_ttl,
             "keys": lease.keys.iter().take(KEYS).map(octets).collect::<Vec<_>>(),
             "keyCount": lease.keys.len(),
         })),
-        Err(refusal) => Some(json!({ "id": Id(*id), "problem": refusal.text })),
+        Err(refusal) if refusal.code == "denied" => {
+            Some(json!({ "id": LeaseId(*id), "problem": "You may not read all keys of this lease." }))
+        }
+        Err(refusal) => Some(json!({ "id": LeaseId(*id), "problem": refusal.text })),
     });
-    let next = (start + PAGE < ids.len()).then(|| page.last().copied().map(Id));
+    let next = (start + PAGE < ids.len()).then(|| page.last().copied().map(LeaseId));
     Ok(json!({ "leases": shown.collect::<Vec<_>>(), "count": ids.len(), "next": next }))
 }
 
@@ -78,7 +81,7 @@ pub async fn locks(connection: &Connection) -> Result<Value, Refusal> {
                 let Some(kv) = answer.kvs.first() else { continue };
                 let holder = json!({
                     "key": octets(key),
-                    "lease": Id::lease(lease.id),
+                    "lease": LeaseId(lease.id),
                     "seconds": lease.ttl,
                     "created": Long(kv.create_revision),
                 });

@@ -1,6 +1,5 @@
-//! Login, the current user's readable key ranges, and the lists of users and roles.
+//! Login, the facts about the current user, and the lists of users and roles.
 
-use client::proto::authpb::{Permission, permission};
 use client::proto::etcdserverpb as pb;
 use client::proto::retcdpb::BackupStatusRequest;
 use client::{Credentials, prefix_end};
@@ -11,8 +10,9 @@ use web::{Caller, Refusal};
 
 use super::overview::cluster_name;
 use crate::Console;
+use crate::permissions::{Permissions, span_of};
 use crate::sessions::Connection;
-use crate::wire::{Octets, Span};
+use crate::wire::Span;
 
 /// The maximum number of users, and of roles, that are listed. Each needs its own request.
 const MAX_LISTED: usize = 500;
@@ -46,6 +46,8 @@ pub async fn hello(console: &Console, caller: &Caller) -> Result<Value, Refusal>
         "backups": false,
         "archive": console.archive.is_some(),
         "spans": [],
+        "writable": [],
+        "logoutNotice": console.sessions.logout_notice(caller),
         "problem": null,
     });
     let looked = async {
@@ -55,20 +57,19 @@ pub async fn hello(console: &Console, caller: &Caller) -> Result<Value, Refusal>
             Err(refusal) if refusal.code == "no-leader" => None,
             known => Some(known?),
         };
-        let user = connection.user();
-        let spans = if authentication == Some(true) {
-            readable(&connection, user.as_deref()).await?
-        } else {
-            vec![whole()]
+        let permissions = match authentication {
+            Some(true) => Permissions::read(&connection).await?,
+            // The page asks again when the cluster has a leader.
+            Some(false) | None => Permissions::unrestricted(),
         };
         let (backups, members) = tokio::join!(
             connection.ask_briefly(BackupStatusRequest {}),
             connection.ask_briefly(pb::MemberListRequest { linearizable: false })
         );
-        Ok::<_, Refusal>((connection, authentication, spans, backups.is_ok(), members.ok()))
+        Ok::<_, Refusal>((connection, authentication, permissions, backups.is_ok(), members.ok()))
     };
     match looked.await {
-        Ok((connection, authentication, spans, backups, members)) => {
+        Ok((connection, authentication, permissions, backups, members)) => {
             if let (None, Some(list)) = (&console.name, members) {
                 let names: Vec<_> = list.members.iter().map(|member| member.name.as_str()).collect();
                 facts["name"] =
@@ -85,7 +86,10 @@ pub async fn hello(console: &Console, caller: &Caller) -> Result<Value, Refusal>
             facts["user"] = json!(connection.user().filter(|_| has_identity));
             facts["backups"] = json!(backups);
             facts["authentication"] = json!(authentication);
-            facts["spans"] = json!(spans);
+            facts["spans"] = permissions.readable.iter().map(shown).collect();
+            if !settings.read_only {
+                facts["writable"] = permissions.writable.iter().map(shown).collect();
+            }
         }
         Err(refusal) => facts["problem"] = json!({ "code": refusal.code, "text": refusal.text }),
     }
@@ -104,51 +108,10 @@ pub async fn authentication(connection: &Connection) -> Result<bool, Refusal> {
     }
 }
 
-fn whole() -> Value {
-    shown(&Span::everything())
-}
-
 /// Serializes a key range, with a flag that tells whether it is a prefix.
 pub fn shown(span: &Span) -> Value {
     let is_prefix = !span.from.0.is_empty() && prefix_end(&span.from.0) == span.to.0;
     json!({ "from": span.from, "to": span.to, "prefix": is_prefix })
-}
-
-/// Returns the key ranges that a user's roles allow reading. Every user may query their own account and roles.
-async fn readable(connection: &Connection, user: Option<&str>) -> Result<Vec<Value>, Refusal> {
-    let Some(user) = user else {
-        // The console has only an auth token and does not know whose it is, so it cannot look up the roles. Offer all
-        // keys, and let the cluster reject the reads that are not permitted.
-        return match connection.options.credentials {
-            client::Credentials::Token(_) => Ok(vec![whole()]),
-            _ => Err(Refusal::new(
-                "login",
-                "Authentication is enabled. Log in with your user name and password.",
-            )),
-        };
-    };
-    let roles = connection.ask(pb::AuthUserGetRequest { name: user.to_owned() }).await?.roles;
-    if roles.iter().any(|role| role == "root") {
-        return Ok(vec![whole()]);
-    }
-    let asked = roles.into_iter().map(|role| connection.ask(pb::AuthRoleGetRequest { role }));
-    let mut spans: Vec<Span> = Vec::new();
-    for role in join_all(asked).await {
-        let reads = role?.perm.into_iter().filter(|grant| grant.perm_type() != permission::Type::Write);
-        spans.extend(reads.map(|grant| span(&grant)));
-    }
-    spans.sort_by(|one, other| one.from.0.cmp(&other.from.0));
-    spans.dedup();
-    Ok(spans.iter().map(shown).collect())
-}
-
-/// Returns the key range of a permission. The root role's permission has an empty start key, which is invalid in
-/// requests, so it is converted to the range of all keys.
-fn span(grant: &Permission) -> Span {
-    if grant.key.is_empty() && grant.range_end == b"\0"[..] {
-        return Span::everything();
-    }
-    Span { from: Octets(grant.key.clone()), to: Octets(grant.range_end.clone()) }
 }
 
 /// Returns all users and roles for an administrator, and otherwise only the current user and their roles.
@@ -179,7 +142,7 @@ pub async fn people(connection: &Connection) -> Result<Value, Refusal> {
         let grants = role?.perm;
         let grants = grants.iter().map(|grant| {
             let kind = grant.perm_type().as_str_name().to_lowercase();
-            json!({ "kind": kind, "span": shown(&span(grant)) })
+            json!({ "kind": kind, "span": shown(&span_of(grant)) })
         });
         shown_roles.push(json!({ "name": name, "grants": grants.collect::<Vec<_>>() }));
     }

@@ -9,7 +9,7 @@ use web::Refusal;
 
 use crate::kinds::{describe, is_secret};
 use crate::sessions::Connection;
-use crate::wire::{Id, Long, Octets, octets};
+use crate::wire::{LeaseId, Long, Octets, octets};
 
 /// The number of versions in a page of history. Each needs its own read.
 const VERSIONS: usize = 25;
@@ -60,7 +60,7 @@ pub fn entry(kv: &KeyValue, reveal: bool) -> Value {
         "created": Long(kv.create_revision),
         "revision": Long(kv.mod_revision),
         "version": Long(kv.version),
-        "lease": (kv.lease != 0).then(|| Id::lease(kv.lease)),
+        "lease": LeaseId::of(kv),
     })
 }
 
@@ -93,7 +93,7 @@ pub async fn history(connection: &Connection, asked: History) -> Result<Value, R
             "at": Long(if revision == 0 { now } else { revision }),
             "version": Long(kv.version),
             "size": kv.value.len(),
-            "lease": (kv.lease != 0).then(|| Id::lease(kv.lease)),
+            "lease": LeaseId::of(kv),
         }));
         revision = kv.mod_revision - 1;
         if kv.version == 1 || revision == 0 {
