@@ -46,6 +46,6 @@ networkPolicy:
   # NetworkPolicy peers that may reach the client port, 2379. The default is every pod in the cluster's namespace.
   clients:
   - podSelector: {}
-  # NetworkPolicy peers that may read metrics. The default is every pod in every namespace.
+  # NetworkPolicy peers that may read metrics, besides the operator. The default is every pod in every namespace.
   metrics:
   - namespaceSelector: {}

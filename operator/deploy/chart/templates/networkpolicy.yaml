@@ -39,6 +39,8 @@ spec:
     - podSelector:
         matchExpressions:
         - {key: retcd.io/undo, operator: Exists}
+  - ports: [{port: 2379}, {port: 2381}]
+    from:
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: {{ quote $.Release.Namespace }}
