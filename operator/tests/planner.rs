@@ -5,6 +5,7 @@
 //! Each step is one write and the planner has no memory, so every turn also simulates an operator restart. In addition,
 //! steps fail, a second operator's steps arrive late, pods and volumes are lost, and users change the spec.
 
+mod losses;
 mod neighbours;
 mod recovery;
 mod rollout;

@@ -598,10 +598,17 @@ pub struct EtcdClusterStatus {
     /// The operator installation that manages this cluster, identified by the namespace and name of its Lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
-    /// The most recent completed EtcdRestores. An EtcdRestore that is re-created with one of these names is not run
-    /// again.
+    /// The EtcdRestores that were created for this cluster. One that is created again is not run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub restores: Vec<DoneRestore>,
+    pub restores: Vec<KnownRestore>,
+    /// Whether the cluster began with the data of existing PVCs or of an archive. An EtcdRestore that discards writes
+    /// then needs this cluster's UID in its annotation `retcd.io/cluster-uid`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub inherited_data: bool,
+    /// Whether spec.auth is still to be applied after a restore or a promotion. The client Service selects no member
+    /// until then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_accounts: bool,
     /// Whether the adoption of the StatefulSet is complete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub adopted: bool,
@@ -716,14 +723,17 @@ impl Settings {
     }
 }
 
-/// A completed EtcdRestore.
+/// An EtcdRestore that the operator has seen.
 #[derive(Serialize, Deserialize, schemars::JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
-pub struct DoneRestore {
-    /// The name of the EtcdRestore.
+pub struct KnownRestore {
+    /// The name of the EtcdRestore, or its generateName.
     pub name: String,
     /// The UID of the EtcdRestore.
     pub uid: String,
+    /// A fingerprint of its spec. Absent in the entry of a completed restore, whose name cannot be used with any spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
 }
 
 /// The users and roles that the operator created.
@@ -748,4 +758,11 @@ pub struct Accounts {
     /// The users that are not in spec.auth, and may have been removed from it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed_users: Vec<String>,
+    /// The roles that came from spec.auth before the operator marked each such role with an empty role
+    /// `retcd.io/managed/NAME`. A restore of data from that time does not bring them back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmarked_roles: Option<Vec<String>>,
+    /// The roles that are not in spec.auth, and may have been removed from it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed_roles: Vec<String>,
 }

@@ -76,13 +76,13 @@ pub struct EtcdMemberSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raise_failure: Option<String>,
     /// Whether the member is being removed. This is irreversible: the member leaves the member list, then its pod and
-    /// PVC are deleted.
+    /// PVC are deleted. In a cluster of fewer than three members, a former voter keeps its PVC as `LeftBehind`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
 }
 
 impl EtcdMember {
-    /// Returns whether the member was the leader when a restore or a promotion ended its epoch.
+    /// Returns whether the member was stopped last when a restore or a promotion ended its epoch.
     pub(crate) fn is_last_leader(&self) -> bool {
         self.annotations().get(names::LAST_LEADER) == Some(&self.spec.epoch.to_string())
     }

@@ -34,8 +34,10 @@ pub const RENEW_AUTHORITY: &str = "retcd.io/renew-authority";
 pub const FENCED: &str = "retcd.io/fenced";
 /// Pod annotation: with the value `true`, the operator may stop this pod although that is not known to be safe.
 pub const ALLOW_STOP: &str = "retcd.io/allow-stop";
-/// EtcdMember annotation: the epoch at whose end this member was the leader.
+/// EtcdMember annotation: the epoch at whose end this member was stopped last, normally as the leader.
 pub const LAST_LEADER: &str = "retcd.io/last-leader";
+/// EtcdRestore annotation: the UID of the EtcdCluster that it was written for.
+pub const CLUSTER_UID: &str = "retcd.io/cluster-uid";
 /// PodDisruptionBudget annotation: why it currently allows no ready voter to be evicted.
 pub const BLOCKED_BY: &str = "retcd.io/blocked-by";
 /// Label of the pod and the PVC of `kubectl etcd history` and `kubectl etcd undo`: the cluster that they are for.

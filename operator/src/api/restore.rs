@@ -14,7 +14,7 @@ use super::Restore;
     kind = "EtcdRestore",
     plural = "etcdrestores",
     namespaced,
-    doc = "Restores an EtcdCluster in place from an archive, or restarts it from the data of one member. Later writes are discarded. It runs once: do not keep it in Git.",
+    doc = "Restores an EtcdCluster in place from an archive, or restarts it from the data of one member. Later writes are discarded. It runs once, even if its manifest is applied again.",
     status = "EtcdRestoreStatus",
     derive = "PartialEq",
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.cluster"),

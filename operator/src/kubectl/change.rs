@@ -71,7 +71,7 @@ pub(super) async fn restore(session: &Session, name: &str, flags: &Flags) -> any
             confirm(flags.bool("yes"), &question)?;
             let Restore { to_revision, to_time, to_mark, line, .. } = point;
             let spec = EtcdRestoreSpec { to_revision, to_time, to_mark, line, ..empty_restore(name) };
-            order(session, spec).await
+            order(session, &cluster, spec).await
         }
     }
 }
@@ -113,14 +113,16 @@ fn check_is_running(cluster: &EtcdCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn order(session: &Session, spec: EtcdRestoreSpec) -> anyhow::Result<()> {
+async fn order(session: &Session, cluster: &EtcdCluster, spec: EtcdRestoreSpec) -> anyhow::Result<()> {
     // The name includes milliseconds, because a user may retry a failed command within the same second.
     let name = format!("{}-{}", spec.cluster, Timestamp::now().strftime("%Y%m%d-%H%M%S-%3f"));
+    let mut restore = EtcdRestore::new(&name, spec);
+    restore.annotations_mut().insert(names::CLUSTER_UID.to_owned(), cluster.uid().unwrap_or_default());
+
     // Install the signal handlers before creating the restore. Otherwise Ctrl-C could end the process without
     // cancelling the restore.
     let interrupted = follow::interruption()?;
-    let restore =
-        create(&session.restores(), &EtcdRestore::new(&name, spec), |restore| &restore.spec).await?;
+    let restore = create(&session.restores(), &restore, |restore| &restore.spec).await?;
     follow::restore(session, &restore, interrupted).await
 }
 
@@ -165,7 +167,7 @@ pub(super) async fn promote(session: &Session, member: &str, flags: &Flags) -> a
     let name = record.spec.cluster;
     let cluster = session.cluster(&name).await?;
     check_can_start(session, &cluster).await?;
-    let conditions = cluster.status.unwrap_or_default().conditions;
+    let conditions = cluster.status.clone().unwrap_or_default().conditions;
     if let Some(available) = conditions.iter().find(|condition| condition.type_ == "Available") {
         print(format_args!("{}\n", available.message))?;
     }
@@ -174,7 +176,7 @@ pub(super) async fn promote(session: &Session, member: &str, flags: &Flags) -> a
     let leader = members.iter().find(|other| other.spec.epoch == record.spec.epoch && other.is_last_leader());
     if let Some(leader) = leader.map(|leader| leader.name_any()).filter(|leader| leader != member) {
         print(format_args!(
-            "Warning: {member} may lack the last writes of {leader}, which was the last leader\n"
+            "Warning: {member} may lack the last writes of {leader}, which was stopped last\n"
         ))?;
     }
 
@@ -182,7 +184,8 @@ pub(super) async fn promote(session: &Session, member: &str, flags: &Flags) -> a
         "{name} will restart from the data of {member}. Writes that only other members hold will be discarded. Continue?"
     );
     confirm(flags.bool("yes"), &question)?;
-    order(session, EtcdRestoreSpec { member: Some(member.to_owned()), ..empty_restore(&name) }).await
+    order(session, &cluster, EtcdRestoreSpec { member: Some(member.to_owned()), ..empty_restore(&name) })
+        .await
 }
 
 /// Changes an annotation of the pods, as `kubectl rollout restart` does. The operator then restarts one member at a time.

@@ -41,6 +41,9 @@ pub struct VolumeRecord {
     /// - `None`: unknown, because operators before 0.6.0 did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// The epoch in which the member was removed and kept this PVC. A promotion gives it another epoch, and so ends that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retired: Option<i32>,
     /// The keys that came from `storage.labels`, so that they can be removed again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<String>,
@@ -83,6 +86,7 @@ pub fn volume(cluster: &EtcdCluster, name: &str, record: &EtcdMemberSpec) -> Per
         release: None,
         class,
         filled: None,
+        retired: None,
         encrypted,
         target: Some(restore_target(cluster)),
         labels: extra.labels.keys().cloned().collect(),

@@ -2,7 +2,7 @@
 
 use super::step::{Change, Note, Step, Why, doing};
 use super::world::{Member, Pod, PodFailureKind, PodState, RestoreRequest, Run, Source, Volume, World};
-use super::{Decision, adoption, old_members, pods, versions};
+use super::{Decision, adoption, old_members, pods, restore_outcome, versions};
 use crate::api::Start;
 
 /// The placeholder restore ID of a member that bootstraps a cluster from `spec.restore`. Other restores are identified
@@ -48,12 +48,20 @@ pub fn record_observations(world: &World) -> Option<Decision> {
     let record = |step| Some(Decision::Do(step, doing(Why::Waiting, "updating the status")));
 
     // The cluster has not switched to this restored member yet, so it keeps its old ones.
-    let is_lost_restore = |member: &&Member| {
-        member.start == Start::Restore && !member.voted && member.epoch > world.epoch() && member.is_lost()
+    let awaits_switch = |member: &&Member| {
+        member.start == Start::Restore && !member.voted && !member.leaving && member.epoch > world.epoch()
     };
-    if let Some(member) = world.members.iter().filter(|member| !member.leaving).find(is_lost_restore) {
+    for member in world.members.iter().filter(awaits_switch) {
+        let reason = if member.is_lost() {
+            "has lost its data"
+        } else if !member.filling && restore_outcome::is_outdated(world, member) {
+            "may lack the newest writes"
+        } else {
+            continue;
+        };
+
         let step = Step::ChangeMember { name: member.name.clone(), change: Change::Leave };
-        return Some(Decision::Do(step, doing(Why::Restoring, format!("{} has lost its data", member.name))));
+        return Some(Decision::Do(step, doing(Why::Restoring, format!("{} {reason}", member.name))));
     }
 
     if world.newest_epoch() > world.epoch() {

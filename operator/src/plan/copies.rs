@@ -1,6 +1,7 @@
 //! Keeps members from running on volumes that come from another namespace.
 //!
-//! Their data holds the member IDs and peer URLs of the original cluster, so they would displace its connections.
+//! Their data holds the member IDs and peer URLs of the original cluster, so they would displace its connections,
+//! and would upload to its archive.
 //! A promotion or a restore gives the data new IDs and URLs.
 //!
 //! | The copy (first match) | Its pod |
@@ -33,11 +34,12 @@ pub(super) fn sole_copied_voter<'a>(world: &'a World, constraints: &Constraints)
     world.member_of(only).filter(|member| constraints.origins.contains_key(&member.name))
 }
 
-/// Returns the member that has no peer and is not about to get one. Its PVC names no namespace, so that it can be used in another.
+/// Returns the member whose copy could disturb nothing: it has no archive and no peer, and is not about to get a peer. Its
+/// PVC names no namespace, so that it can be used in another.
 pub fn single_member(world: &World) -> Option<&Member> {
     let [only] = world.roster.as_ref()?.peers.as_slice() else { return None };
     let stays_single = world.wanted.size <= 1 && world.current().count() == 1;
-    if !stays_single {
+    if !stays_single || world.wanted.settings.backup.is_some() {
         return None;
     }
 

@@ -31,7 +31,7 @@ fn violation(world: &World, step: &Step) -> Option<String> {
             Some(member) if member.created_pod().is_some() => {
                 Some(format!("the PVC {name} would be deleted while it is in use"))
             }
-            Some(member) if member.begun && !member.leaving => {
+            Some(member) if member.begun && (!member.leaving || member.is_retired) => {
                 Some(format!("the PVC {name} would be deleted, although its member stays"))
             }
             Some(_) => None,

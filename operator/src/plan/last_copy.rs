@@ -64,7 +64,7 @@ fn obstacle(world: &World, member: &Member) -> Option<String> {
 
 /// Returns whether the cluster continues on other data than the member's.
 fn is_superseded(world: &World, member: &Member) -> bool {
-    if member.epoch < world.epoch() {
+    if world.is_left(member) {
         // An epoch begins only when its data is complete, so any of its members that has not lost it will do.
         return world.current().any(|successor| successor.begun && !successor.is_lost());
     }

@@ -10,7 +10,8 @@
 //!
 //! 1. [`mark_leaving`] records the decision in its EtcdMember.
 //! 2. [`remove_from_list`] removes it from the member list.
-//! 3. [`delete_objects`] deletes its pod, its PVC and its EtcdMember.
+//! 3. [`delete_objects`] deletes its pod, its PVC and its EtcdMember. In a small cluster, a former voter is *retired*
+//!    instead: it loses only its pod.
 //!
 //! If anti-affinity leaves no node for a replacement, a cluster of three or more removes the old member first. A
 //! member that reports damage with new settings is not replaced until those are reverted.
@@ -22,7 +23,7 @@ use doctor::state::Quarantine;
 use super::step::{Change, Doing, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, Volume, World};
 use super::{Decision, adoption, pods, safety};
-use crate::api::Start;
+use crate::api::{Start, names};
 
 /// How long a quarantined member has to begin a repair that succeeds.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,7 +34,7 @@ const CROWDED: [&str; 2] = ["anti-affinity", "topology spread"];
 
 /// Continues the removal of the members that are marked as leaving. One that must wait does not delay the others.
 pub fn finish_removals(world: &World) -> Option<Decision> {
-    let leaving = world.members.iter().filter(|member| member.leaving);
+    let leaving = world.members.iter().filter(|member| member.leaving && !member.is_retired);
 
     let mut first_wait = None;
     for decision in leaving.filter_map(|member| continue_removal(world, member)) {
@@ -76,6 +77,10 @@ fn delete_objects(world: &World, member: &Member, why: Why) -> Decision {
         }
         (Some(pod), _) => perform(pods::delete(member, pod)),
         (None, Volume::Leaving { .. }) => wait("is waiting for its PVC to be deleted"),
+        (None, Volume::Here { .. }) if member.voted && has_few_copies(world) => Decision::Do(
+            Step::ChangeMember { name: name.clone(), change: Change::Retire },
+            doing(why, format!("{name} keeps its PVC, because fewer than three voters remain")),
+        ),
         (None, Volume::Here { .. } | Volume::Other { .. }) if world.is_fenced(member) => wait("is fenced"),
         (None, Volume::Here { .. } | Volume::Other { .. })
             if member.voted && !safety::has_lasting_copies(world) =>
@@ -86,6 +91,19 @@ fn delete_objects(world: &World, member: &Member, why: Why) -> Decision {
             perform(Step::DeleteVolume { name: name.clone(), uid: uid.clone() })
         }
         (None, Volume::None) => perform(Step::DeleteMember { name: name.clone() }),
+    }
+}
+
+/// Returns whether the remaining voters cannot outvote damage that one of them has not found yet. Two voters are enough
+/// while a third is being replaced.
+fn has_few_copies(world: &World) -> bool {
+    let voters = world.roster.as_ref().map_or(0, |roster| roster.voters().count());
+
+    match world.wanted.size {
+        // This size only stops the members, and says nothing about their number.
+        0 => voters < 3,
+        1 | 2 => true,
+        _ => voters < 2,
     }
 }
 
@@ -344,8 +362,24 @@ fn mark_voters(world: &World) -> Option<Decision> {
             && member.created_pod().is_some_and(|pod| !pod.voter)
     };
     let member = world.current().find(is_unmarked)?;
+    if world.holds_clients() {
+        return Some(Decision::Hold(doing(Why::Restoring, awaited_accounts(world))));
+    }
+
     let step = Step::MarkVoter { name: member.name.clone() };
     Some(Decision::Do(step, doing(Why::Growing, format!("{} is now a voter", member.name))))
+}
+
+/// Describes the wait of [`World::holds_clients`], and how to end it.
+pub(super) fn awaited_accounts(world: &World) -> String {
+    let name = world.current().find(|member| member.runs()).map_or("POD", |member| &member.name);
+
+    format!(
+        "the Service selects no member until spec.auth is applied to the data. Next: wait, and fix what the Degraded \
+         condition reports. Only if clients may have the users, passwords and permissions that the data had, run `kubectl \
+         label pod {name} {}=voter --overwrite`",
+        names::ROLE
+    )
 }
 
 /// Scales the cluster to the desired size. It also replaces two kinds of members: those of an adopted StatefulSet, and

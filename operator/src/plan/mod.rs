@@ -14,7 +14,9 @@
 //! - Each member keeps the settings with which it has served, and new settings are tried on one: see `trial`.
 //! - No rule can stop a pod that the quorum needs, or whose terminating PVC holds needed data: see `stops`.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
-//!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
+//!   left by a restore, a manual removal, a removal from a cluster of fewer than three, or the deletion of the cluster
+//!   stay until the user deletes them.
+//! - After a restore or a promotion, the client Service selects no member until `spec.auth` is applied.
 
 pub mod admission;
 mod adoption;
@@ -205,6 +207,7 @@ pub fn restore_text(world: &World) -> String {
     let text = match decision.map(|decision| check_switch(world, constraints, decision)) {
         Some(Decision::Do(step, doing)) => stops::obstacle(world, constraints, &step).unwrap_or(doing.text),
         Some(Decision::Hold(doing) | Decision::Background(doing)) => doing.text,
+        None if world.holds_clients() && !world.is_without_quorum() => members::awaited_accounts(world),
         None => format!("{} is restarting from the selected data", world.cluster),
     };
     if text.contains("Next: ") {

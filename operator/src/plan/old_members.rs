@@ -1,5 +1,5 @@
-//! Handles members of earlier epochs, which are the members from before the last restore or promotion. They must not
-//! run alongside the current cluster, but they keep their data until the user deletes their PVCs.
+//! Handles members of earlier epochs, which are the members from before the last restore or promotion, and retired
+//! members. They must not run alongside the current cluster, but they keep their data until the user deletes their PVCs.
 
 use super::step::{Change, Doing, Step, Why, doing};
 use super::world::{Epoch, Member, PodState, Run, Volume, World};
@@ -23,7 +23,7 @@ pub(super) fn undo_hint(world: &World) -> String {
     };
 
     format!(
-        ". To undo the restore and discard all writes since, promote {}, which was the last leader",
+        ". To undo the restore and discard all writes since, promote {}, which was stopped last",
         leader.name
     )
 }
@@ -33,8 +33,12 @@ pub(super) fn undo_hint(world: &World) -> String {
 /// start if they are too few to form a quorum.
 ///
 /// The leader runs until the others are too few to commit a write without it. Its volume then has every acknowledged
-/// write, unless another leader was elected after [`record_leader`].
+/// write. See [`replace_leader`] for a leader that fails first.
 pub fn stop(world: &World) -> Option<Decision> {
+    if let Some(step) = replace_leader(world) {
+        return Some(Decision::Do(step, why(world, "choosing the old member that stops last".to_owned())));
+    }
+
     let (leaders, followers): (Vec<_>, Vec<_>) = world.left().partition(|member| member.is_last_leader);
 
     let mut stopping = Vec::new();
@@ -64,6 +68,24 @@ pub fn stop(world: &World) -> Option<Decision> {
     problems::awaited_stops(&stopping).map(|text| Decision::Hold(why(world, text)))
 }
 
+/// Corrects the result of [`record_leader`] if the old members can commit writes without that leader. A ready member takes
+/// its place. If there is none, no member is named as having the last writes.
+fn replace_leader(world: &World) -> Option<Step> {
+    let epoch = world.epoch() - 1;
+    let voters = || world.left().filter(|member| member.epoch == epoch && is_voter_of_its_epoch(member));
+    let ready = voters().find(|member| member.is_ready() && !member.is_on_lost_node() && !member.leaving);
+    let mark = |member: &Member, is_last| {
+        Some(Step::ChangeMember { name: member.name.clone(), change: Change::LastLeader(is_last) })
+    };
+
+    let Some(leader) = voters().find(|member| member.is_last_leader) else { return mark(ready?, true) };
+    let is_down = !leader.runs() || leader.is_on_lost_node();
+    let is_passed_over = (is_down && could_form_quorum(world, epoch, Some(&leader.name)))
+        || ((is_down || !leader.is_ready()) && ready.is_some());
+
+    if is_passed_over { mark(leader, false) } else { None }
+}
+
 /// Returns whether the members of `epoch` that still have a pod could form a quorum, apart from the member `without`.
 fn could_form_quorum(world: &World, epoch: Epoch, without: Option<&String>) -> bool {
     let voters = world.left().filter(|member| member.epoch == epoch && is_voter_of_its_epoch(member));
@@ -85,7 +107,7 @@ fn is_voter_of_its_epoch(member: &Member) -> bool {
 
     // A restored member starts as a single-member cluster, so it is a voter even if the operator never saw it as one.
     let is_restored = member.start == Start::Restore && !run.is_some_and(Run::is_job);
-    member.voted || is_restored
+    (member.voted || is_restored) && !member.is_retired
 }
 
 fn why(world: &World, text: String) -> Doing {
@@ -97,7 +119,7 @@ fn was_restored(world: &World) -> bool {
     world.current().any(|member| member.start == Start::Restore)
 }
 
-/// Deletes the EtcdMembers of earlier epochs whose PVCs are gone.
+/// Deletes the EtcdMembers that were left behind, and whose PVCs are gone.
 pub fn delete_records(world: &World) -> Option<Decision> {
     // `could_form_quorum` needs the number of voters for as long as any of them has a pod.
     let has_stopped = |epoch| world.left().all(|member| member.epoch != epoch || member.pod.is_none());

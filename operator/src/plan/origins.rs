@@ -71,9 +71,9 @@ impl Origins {
             let Some(observed) = self.namespace_of(world, member) else { continue };
             let volume = &self.volumes[&member.name];
 
-            // The annotation keeps a copy of the PVC from starting in another namespace. A sole member has no peers
-            // that its copy could disturb, so it gets none. But if it is itself a copy, and the original still exists,
-            // it needs the annotation to start again.
+            // The annotation keeps a copy of the PVC from starting in another namespace. A sole member without an
+            // archive has nothing that its copy could disturb, so it gets none. But if it is itself a copy, and the
+            // original still exists, it needs the annotation to start again.
             let is_sole_member =
                 copies::single_member(world).is_some_and(|single| single.name == member.name);
             let wanted =

@@ -67,7 +67,8 @@ pub fn create_missing(world: &World, constraints: &Constraints) -> Option<Decisi
     let member = running_members(world, constraints).into_iter().find(|member| member.pod.is_none())?;
 
     let run = member.run();
-    let voter = run != Run::First && world.peer(member).is_none_or(|peer| !peer.learner);
+    let is_voter = run != Run::First && world.peer(member).is_none_or(|peer| !peer.learner);
+    let voter = is_voter && !world.holds_clients();
     let as_before = settings::keeps_own(world, member) || constraints.fallback_cause(world, member).is_some();
     let step = Step::CreatePod { name: member.name.clone(), run, voter, as_before };
     Some(Decision::Do(step, doing(Why::Starting, format!("starting {}", member.name))))

@@ -299,7 +299,7 @@ fn volume_problem(world: &World, member: &Member) -> Option<Problem> {
     let name = &member.name;
     let problem = |reason, message| Some(Problem { reason, message });
 
-    if member.begun && member.epoch == world.epoch() && !member.has_volume() {
+    if member.begun && world.is_current(member) && !member.has_volume() {
         if matches!(member.volume, Volume::Other { .. }) && world.is_without_quorum() {
             let text = format!(
                 "The PVC {name} was re-created or has lost its PersistentVolume. Next: once it is bound to the member's \

@@ -7,8 +7,8 @@ use crate::api::{Program, names};
 
 /// Restarts the cluster from one member's data, as a single-member cluster (`kubectl etcd promote`).
 ///
-/// A member of an earlier epoch is promoted immediately. A member of the current epoch is promoted only if the cluster
-/// has no quorum. The operator may be partitioned from the members, so the members' readiness probes must also show
+/// A member that was left behind is promoted immediately. A current member is promoted only if the cluster has no
+/// quorum. The operator may be partitioned from the members, so the members' readiness probes must also show
 /// that the quorum is missing.
 pub fn recover(world: &World) -> Option<Decision> {
     let RestoreRequest { id, source: Source::Member { name, has_waited }, .. } = world.order.as_ref()? else {
@@ -19,7 +19,7 @@ pub fn recover(world: &World) -> Option<Decision> {
     if world.is_fenced(member) && !world.is_without_quorum() {
         return wait(&format!("{name} is fenced. Next: remove it from the annotation {}", names::FENCED));
     }
-    if member.epoch == world.epoch() {
+    if world.is_current(member) {
         if !world.is_without_quorum() {
             return wait("the members may have a quorum, but the operator cannot reach it");
         }

@@ -2,7 +2,7 @@
 
 use super::step::{Next, Why};
 use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Roster, Volume, World};
-use super::{copies, invariants, kstatus, old_members, problems, safety};
+use super::{copies, invariants, kstatus, members, old_members, problems, safety};
 use crate::api::Start;
 
 /// A condition without its timestamps.
@@ -65,6 +65,9 @@ fn ready(world: &World, others: &[Finding]) -> Finding {
 fn available(world: &World, paused: bool, problems: &[Problem]) -> Finding {
     if world.beginner().is_some() {
         return unavailable("Starting", "The first member is restarting after bootstrap");
+    }
+    if world.holds_clients() && !world.is_without_quorum() {
+        return unavailable("Restoring", format!("A member runs, but {}", members::awaited_accounts(world)));
     }
     if let Some(roster) = &world.roster {
         return with_member_list(world, roster);
@@ -248,8 +251,8 @@ fn progressing(world: &World, next: &Next, paused: bool) -> Finding {
     }
 }
 
-/// Returns a sentence for the status that names the PVCs from before the last restore or promotion. The cluster does
-/// not need them, but they may hold the only copy of some data.
+/// Returns a sentence for the status that names the PVCs from before a restore, a promotion or a removal. The cluster
+/// does not need them, but they may hold the only copy of some data.
 fn left_behind(world: &World) -> String {
     let names: Vec<_> = world.left().map(|member| member.name.as_str()).collect();
     if names.is_empty() {
@@ -261,7 +264,12 @@ fn left_behind(world: &World) -> String {
         false => "",
     };
     let hold = if names.len() == 1 { "holds" } else { "hold" };
-    format!(". {} {hold} data from before the last restore{next}", names.join(", "))
+    let cause = if world.left().any(|member| member.is_retired) {
+        "a removal or a restore"
+    } else {
+        "the last restore"
+    };
+    format!(". {} {hold} data from before {cause}{next}", names.join(", "))
 }
 
 fn degraded(world: &World, problems: &[Problem], available: &Finding) -> Finding {

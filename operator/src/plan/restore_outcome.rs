@@ -2,12 +2,13 @@
 //!
 //! It has two stages. While it is *pending*, the old members still run, and it can be refused or expire without harm.
 //! Once a member is *chosen*, because its download is complete or it is marked for promotion, the old members stop. The
-//! restore then no longer expires, and ends only with that member's fate.
+//! restore then no longer expires, and ends only with that member's fate. A restore of the newest state becomes pending
+//! again if the old members serve before their epoch has ended.
 
 use super::step::{Step, Why, doing};
 use super::world::{Member, PodFailure, PodFailureKind, RestoreRequest, Source, World};
 use super::{Constraints, Decision, last_copy, old_members};
-use crate::api::Start;
+use crate::api::{Start, names};
 
 /// The final message of an EtcdRestore that has completed or failed.
 type Outcome = Result<String, String>;
@@ -30,9 +31,20 @@ fn belongs_to(member: &Member, request: &RestoreRequest) -> bool {
     member.restore.as_ref() == Some(&request.id)
 }
 
+/// Returns whether a member was restored to the newest state, and the old members may have accepted writes since.
+pub(super) fn is_outdated(world: &World, member: &Member) -> bool {
+    world.order.as_ref().is_some_and(|request| belongs_to(member, request) && may_miss_writes(world, request))
+}
+
+/// The leader that a voter names does not count, because a voter whose disk hangs names one for ever.
+fn may_miss_writes(world: &World, request: &RestoreRequest) -> bool {
+    let may_serve = world.roster.is_some() || world.current().any(Member::is_ready);
+    request.is_newest && (may_serve || request.has_served_since)
+}
+
 /// Returns `None` while the chosen member may still come to serve.
 fn outcome_of_chosen(world: &World, request: &RestoreRequest, member: &Member) -> Option<Outcome> {
-    if !member.raising && member.epoch == world.epoch() && world.serves(member) {
+    if !member.raising && world.is_current(member) && world.serves(member) && !world.holds_clients() {
         return Some(Ok(success(world, member)));
     }
     // A quorum lists it, so its cluster runs.
@@ -97,20 +109,45 @@ fn refusal(world: &World, request: &RestoreRequest, constraints: &Constraints) -
         return Some(text.to_owned());
     }
 
+    if request.may_be_inherited && !needs_recovery(world, request, constraints) {
+        return Some(format!(
+            "{cluster} is unchanged, because it began with the data of an earlier cluster, for which this EtcdRestore may \
+             have run already. Next: if the manifest is old, delete it. Otherwise use `kubectl etcd`, or create an \
+             EtcdRestore with a new name, and with the EtcdCluster's metadata.uid in the annotation {}",
+            names::CLUSTER_UID
+        ));
+    }
+
     match &request.source {
         Source::Archive => archive_refusal(world, request),
         Source::Member { name, .. } => promotion_refusal(world, name),
     }
 }
 
+/// Returns whether the cluster is down, and the restore is a way to bring it back that discards no write on purpose.
+fn needs_recovery(world: &World, request: &RestoreRequest, constraints: &Constraints) -> bool {
+    let is_copy = world.current().any(|member| constraints.origins.contains_key(&member.name));
+    let is_stuck = world.is_without_quorum() && (world.has_lost_quorum() || is_copy);
+    let keeps_newest_state = match &request.source {
+        Source::Archive => request.is_newest,
+        Source::Member { name, .. } => world.member(name).is_some_and(|member| world.is_current(member)),
+    };
+
+    is_stuck || (keeps_newest_state && !world.noted.is_starting)
+}
+
 fn archive_refusal(world: &World, request: &RestoreRequest) -> Option<String> {
     let cluster = &world.cluster;
 
-    // This also ends a download: a quorum that has returned acknowledges writes which the download lacks. The leader
-    // that a voter names does not count, because a voter whose disk hangs names one for ever.
-    let may_serve = world.roster.is_some() || world.current().any(Member::is_ready);
-    if request.is_newest && may_serve {
-        let serves = if world.roster.is_some() { "is serving" } else { "may be serving" };
+    // This also ends a download: a quorum that has returned acknowledges writes which the download lacks.
+    if may_miss_writes(world, request) {
+        let serves = if world.roster.is_some() {
+            "is serving"
+        } else if world.current().any(Member::is_ready) {
+            "may be serving"
+        } else {
+            "has served since this restore was created"
+        };
         return Some(format!(
             "{cluster} {serves}, and the restore has no recovery target, which a serving cluster requires. Next: \
              create an EtcdRestore with toTime, toRevision or toMark. If the quorum is lost, create another one \
@@ -144,7 +181,7 @@ fn is_retried(world: &World, failure: PodFailureKind) -> bool {
 fn promotion_refusal(world: &World, name: &str) -> Option<String> {
     match world.member(name) {
         Some(member) if member.has_data() => {
-            let is_needed = member.epoch != world.epoch() || world.roster.is_none();
+            let is_needed = !world.is_current(member) || world.roster.is_none();
             if is_needed {
                 return None;
             }

@@ -208,13 +208,15 @@ pub enum Change {
     Alone(Epoch, String),
     /// The promoted member continues from the copy with the raised revision or, after this error, from its original data.
     Raised(Result<(), String>),
-    /// Marks the member for removal. The mark is never taken back, so the steps that delete the member's pod and PVC
+    /// Marks the member for removal. The removal is never abandoned, so the steps that delete the member's pod and PVC
     /// stay correct even if they are executed late.
     Leave,
+    /// Ends the removal of a member that is out of the member list, and keeps its PVC.
+    Retire,
     /// The member that was restarted as a single-member cluster (`kubectl etcd promote`) is now serving, so other
     /// members may join it.
     Joinable,
-    /// Records whether the member is the leader at the end of its epoch.
+    /// Records whether the member is the one to stop last at the end of its epoch.
     LastLeader(bool),
     /// The member is serving with these settings, so they become its own.
     Served(Arc<Settings>),

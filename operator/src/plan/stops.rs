@@ -23,7 +23,7 @@ pub(super) fn obstacle(world: &World, constraints: &Constraints, step: &Step) ->
 
 /// Returns whether the member belongs to a cluster that is meant to stop, or that clients do not use.
 fn may_end_quorum(world: &World, constraints: &Constraints, member: &Member) -> bool {
-    let is_part_of_recovery = member.epoch != world.epoch() || member.filling || member.alone;
+    let is_part_of_recovery = !world.is_current(member) || member.alone;
     let is_unused = !member.begun || world.beginner().is_some();
     let is_copy = constraints.origins.contains_key(&member.name);
 

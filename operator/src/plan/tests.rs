@@ -86,6 +86,7 @@ fn member(peer: &Peer) -> Member {
         raising: false,
         raise_failure: None,
         leaving: false,
+        is_retired: false,
         is_last_leader: false,
         release: None,
         volume: Volume::Here { uid: peer.name.clone(), grow: Grow::Done },

@@ -48,7 +48,7 @@ impl Timers {
             world.members[index].absence = absence(world, &world.members[index], last, elapsed);
 
             let member = &world.members[index];
-            let is_expected = world.wanted.size > 0 && member.epoch == world.epoch() && !member.filling;
+            let is_expected = world.wanted.size > 0 && world.is_current(member);
 
             let is_down = is_expected && !moves::is_up(world, member);
             // The time without a quorum must not count against the kubelet's attempt to restart a voter.
@@ -131,5 +131,5 @@ fn should_serve(world: &World, member: &Member) -> bool {
     // A first member that the operator has never reached is not recorded as a voter.
     let is_voter = member.voted || (member.is_ready() && world.roster.is_none());
 
-    is_voter && member.epoch == world.epoch() && world.wanted.size > 0 && !world.was_removed(member)
+    is_voter && world.is_current(member) && world.wanted.size > 0 && !world.was_removed(member)
 }

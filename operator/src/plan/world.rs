@@ -58,6 +58,10 @@ pub struct RestoreRequest {
     pub source: Source,
     /// Whether the restore asks for the newest state of the cluster's own archive, without a recovery target.
     pub is_newest: bool,
+    /// Whether a member's pod has been ready since the restore was created, even if the operator has not seen that.
+    pub has_served_since: bool,
+    /// Whether the restore may have been written for an earlier EtcdCluster, from which this one has its data.
+    pub may_be_inherited: bool,
     /// Whether the restore is so old that users no longer expect it to run.
     pub is_old: bool,
     /// Whether a newer EtcdRestore may replace this one. That is the case if the cluster is down, and another
@@ -122,6 +126,8 @@ pub struct Noted {
     /// The settings of that template.
     pub settings: Option<Arc<Settings>>,
     pub last_move: Option<Move>,
+    /// Whether `spec.auth` is still to be applied to the data of a restore or a promotion.
+    pub awaits_accounts: bool,
 }
 
 /// An EtcdMember, with its PVC and its pod. Its flags record how far it has come:
@@ -133,7 +139,8 @@ pub struct Noted {
 /// | It is restored from an archive | `filling` until the download is complete, `begun`, `voted` |
 /// | It was a voter, and is promoted | `raising` until its revision is raised, and `alone` until it serves |
 ///
-/// `leaving` can follow at any stage, and is never taken back.
+/// `leaving` can follow at any stage. It ends with the deletion of the member, or with `is_retired`. Only the promotion
+/// of a retired member takes it back.
 #[derive(Clone, Debug)]
 pub struct Member {
     pub name: String,
@@ -158,7 +165,9 @@ pub struct Member {
     pub raise_failure: Option<String>,
     /// Whether the member is marked for removal.
     pub leaving: bool,
-    /// Whether the member was the leader when a restore or a promotion ended its epoch.
+    /// Whether the member was removed from a cluster of fewer than three voters, and keeps its PVC.
+    pub is_retired: bool,
+    /// Whether the member was kept running until the members of its epoch could commit no more writes.
     pub is_last_leader: bool,
     /// The program, version and image that the member was last started with.
     pub release: Option<Release>,
@@ -388,16 +397,22 @@ impl World {
         member.voted || (member.start == Start::Join && !self.wanted.adopt)
     }
 
-    /// Returns the members of the current epoch.
+    /// Returns the members of the current epoch, apart from the retired ones.
     pub fn current(&self) -> impl Iterator<Item = &Member> {
-        let epoch = self.epoch();
-        self.members.iter().filter(move |member| !member.filling && member.epoch == epoch)
+        self.members.iter().filter(|member| self.is_current(member))
     }
 
-    /// Returns the members from before the last restore or promotion, which belong to earlier epochs.
+    pub(super) fn is_current(&self, member: &Member) -> bool {
+        !member.filling && !member.is_retired && member.epoch == self.epoch()
+    }
+
+    /// Returns the members that only keep their data: the retired ones, and those of earlier epochs.
     pub fn left(&self) -> impl Iterator<Item = &Member> {
-        let epoch = self.epoch();
-        self.members.iter().filter(move |member| !member.filling && member.epoch < epoch)
+        self.members.iter().filter(|member| self.is_left(member))
+    }
+
+    pub(crate) fn is_left(&self, member: &Member) -> bool {
+        !member.filling && (member.is_retired || member.epoch < self.epoch())
     }
 
     pub fn member(&self, name: &str) -> Option<&Member> {
@@ -406,7 +421,7 @@ impl World {
 
     /// Returns the member's entry in the member list.
     pub fn peer(&self, member: &Member) -> Option<&Peer> {
-        if member.epoch != self.epoch() {
+        if !self.is_current(member) {
             return None;
         }
 
@@ -445,7 +460,7 @@ impl World {
 
     /// Returns whether a quorum confirms that the member is no longer in the member list.
     pub fn was_removed(&self, member: &Member) -> bool {
-        let is_current = member.epoch == self.epoch() && member.begun;
+        let is_current = self.is_current(member) && member.begun;
         let lacks_id = |roster: &Roster| roster.peers.iter().all(|peer| Some(peer.id) != member.known_id());
 
         is_current && self.roster.as_ref().is_some_and(lacks_id) && self.peer(member).is_none()
@@ -505,8 +520,25 @@ impl World {
     /// Returns the member from which the cluster is restarting after a restore or a promotion. Returns `None` once that
     /// member has served.
     pub fn seed(&self) -> Option<&Member> {
-        let is_seed = |member: &&Member| member.alone || (member.start == Start::Restore && !member.voted);
-        self.current().filter(|member| !member.is_lost()).find(is_seed)
+        self.current().find(|member| member.is_seed() && !member.is_lost())
+    }
+
+    /// Returns whether an epoch that is about to begin has the data of a restore or a promotion, with its old accounts.
+    pub fn begins_from_seed(&self, epoch: Epoch) -> bool {
+        self.members.iter().any(|member| member.epoch == epoch && member.begun && member.is_seed())
+    }
+
+    /// Returns whether a cluster that has no epoch yet begins with the data of existing PVCs or of an archive.
+    pub fn inherits_data(&self) -> bool {
+        self.epoch() == 0 && self.members.iter().any(|member| member.begun)
+    }
+
+    /// Returns whether no pod may get the voter label, by which the client Service selects it. A user who sets that label
+    /// ends the wait.
+    pub(super) fn holds_clients(&self) -> bool {
+        let is_selected =
+            |member: &Member| !member.raising && member.pod.as_ref().is_some_and(|pod| pod.voter);
+        self.noted.awaits_accounts && !self.current().any(is_selected)
     }
 
     /// If the cluster's only member still runs in the pod that bootstrapped the cluster, returns that member and pod.
@@ -532,6 +564,10 @@ impl Member {
     /// Returns the pod, unless it is the placeholder for one that could not be created.
     pub(crate) fn created_pod(&self) -> Option<&Pod> {
         self.pod.as_ref().filter(|pod| pod.uid != NO_OBJECT)
+    }
+
+    fn is_seed(&self) -> bool {
+        self.alone || (self.start == Start::Restore && !self.voted)
     }
 
     fn known_id(&self) -> Option<u64> {
@@ -627,7 +663,7 @@ impl Member {
 
     /// Returns whether a cluster can be recovered from this member.
     pub fn has_data(&self) -> bool {
-        self.voted && !self.filling && !self.leaving && !self.is_lost()
+        self.voted && !self.filling && (!self.leaving || self.is_retired) && !self.is_lost()
     }
 
     /// Returns the kind of pod that the member needs.

@@ -2,7 +2,7 @@
 //!
 //! The status records what was applied, with the resource versions of the Secrets. Members are contacted only after a
 //! change, and a password is set only when its Secret has changed. After a restore the data holds older accounts, so
-//! everything is applied again. `undeclared_users` decides which users are deleted.
+//! everything is applied again. `undeclared` decides which users and roles are deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use super::secrets::{
     Missing, Then, applied_password_secret, make_root_password, read, read_own, value_with_version, version,
     write,
 };
-use super::undeclared_users::{self, MANAGED};
+use super::undeclared::{self, Kind, MANAGED};
 use crate::api::{Access, Accounts, Auth, EtcdCluster, Permission, Role, names};
 use crate::objects::fingerprint;
 use crate::plan::report::Problem;
@@ -115,11 +115,23 @@ pub fn missing_password() -> Problem {
 
 /// What [`settle`] has done.
 pub(super) enum AccountsOutcome {
+    /// The cluster ID is not known yet.
+    NotYet,
     Unchanged,
+    /// The undeclared users and roles are deleted, but a password is missing, so the declared ones are not applied.
+    Incomplete(Problem),
     /// `spec.auth` was removed, so authentication was disabled.
     Disabled,
     /// The new value of `status.accounts`.
     Applied(Accounts),
+}
+
+impl AccountsOutcome {
+    /// Returns whether the operator has done all that it can, and has recorded that. One user's missing Secret must not
+    /// keep all others from a recovered cluster.
+    pub(super) fn admits_clients(&self) -> bool {
+        matches!(self, Self::Unchanged | Self::Incomplete(_))
+    }
 }
 
 /// Applies the declared users and roles.
@@ -142,7 +154,7 @@ pub(super) async fn settle(
 
     // The cluster ID is part of the fingerprint computed below. It appears in the status shortly after the cluster
     // first serves; until then, do nothing.
-    let Some(cluster_id) = &status.cluster_id else { return Ok(AccountsOutcome::Unchanged) };
+    let Some(cluster_id) = &status.cluster_id else { return Ok(AccountsOutcome::NotYet) };
     if auth.root_secret.is_none() {
         make_root_password(operator, cluster).await?;
     }
@@ -151,20 +163,32 @@ pub(super) async fn settle(
     let applied = status.accounts.unwrap_or_default();
     let unmarked_users =
         applied.unmarked_users.clone().unwrap_or_else(|| applied.users.keys().cloned().collect());
+    let unmarked_roles = applied.unmarked_roles.clone().unwrap_or_else(|| applied.roles.clone());
 
     let mut passwords = BTreeMap::new();
+    let mut missing_password = None;
     let mut wanted = Accounts {
         from: accounts_fingerprint(auth, status.epoch, cluster_id),
         root_secret: root_secret.clone(),
         users: BTreeMap::new(),
         roles: auth.roles.iter().map(|role| role.name.clone()).collect(),
         unmarked_users: Some(unmarked_users),
-        unconfirmed_users: undeclared_users::still_unconfirmed(client, &applied.unconfirmed_users).await?,
+        unmarked_roles: Some(unmarked_roles),
+        unconfirmed_users: undeclared::still_unconfirmed(client, Kind::User, &applied.unconfirmed_users)
+            .await?,
+        unconfirmed_roles: undeclared::still_unconfirmed(client, Kind::Role, &applied.unconfirmed_roles)
+            .await?,
     };
     let users = auth.users.iter().map(|user| (user.name.as_str(), &user.password_secret));
     for (user, secret) in users.chain([(ROOT, &root_secret)]) {
-        // Reading the password fails with a message for the user if the Secret is missing or invalid.
-        let (password, version) = value_with_version(operator, cluster, secret, "password").await?;
+        let (password, version) = match value_with_version(operator, cluster, secret, "password").await {
+            Ok(found) => found,
+            Err(Missing::Problem(problem)) => {
+                missing_password.get_or_insert(problem);
+                Default::default()
+            }
+            Err(failed) => return Err(failed),
+        };
         passwords.insert(user.to_owned(), password);
         wanted.users.insert(user.to_owned(), version);
     }
@@ -176,9 +200,18 @@ pub(super) async fn settle(
     // This comes first, because a removed user may have a leaked password.
     let is_restored = status.epoch > 1 || cluster.spec.restore.is_some();
     wanted.unconfirmed_users =
-        undeclared_users::delete_removed(client, &applied, &wanted, is_restored).await?;
+        undeclared::delete_removed(client, Kind::User, &applied, &wanted, is_restored).await?;
 
-    apply_accounts(client, auth, &passwords, &applied, &wanted).await?;
+    if let Some(problem) = missing_password {
+        // Otherwise a removed role stays until its users can get the role that replaces it.
+        if !has_same_data(&applied, &wanted) {
+            undeclared::delete_removed(client, Kind::Role, &applied, &wanted, is_restored).await?;
+        }
+        return Ok(AccountsOutcome::Incomplete(problem));
+    }
+
+    wanted.unconfirmed_roles =
+        apply_accounts(client, auth, &passwords, &applied, &wanted, is_restored).await?;
     let password = passwords.remove(ROOT).unwrap_or_default();
     let data = [("password".to_owned(), password)].into();
     write(operator, cluster, (&own_secret, "Opaque", Then::Stays), data).await?;
@@ -203,13 +236,15 @@ fn needs_password(user: &str, applied: &Accounts, wanted: &Accounts) -> bool {
     !has_same_data(applied, wanted) || applied.users.get(user) != wanted.users.get(user)
 }
 
+/// Returns the roles to report.
 async fn apply_accounts(
     client: &Client,
     auth: &Auth,
     passwords: &BTreeMap<String, String>,
     applied: &Accounts,
     wanted: &Accounts,
-) -> Result<(), Missing> {
+    is_restored: bool,
+) -> Result<Vec<String>, Missing> {
     apply_roles(client, &auth.roles).await?;
     for (user, password) in passwords.iter().filter(|(user, _)| *user != ROOT) {
         let existed = apply_user(client, user, password, &roles_of(auth, user)).await?;
@@ -218,12 +253,9 @@ async fn apply_accounts(
         }
     }
 
-    for role in applied.roles.iter().filter(|role| !wanted.roles.contains(role)) {
-        tolerate(
-            client.call(pb::AuthRoleDeleteRequest { role: role.clone() }).await,
-            &["role name not found"],
-        )?;
-    }
+    let unconfirmed_roles =
+        undeclared::delete_removed(client, Kind::Role, applied, wanted, is_restored).await?;
+    undeclared::mark_role(client, ROOT).await?;
 
     let password = passwords.get(ROOT).map(String::as_str).unwrap_or_default();
     let existed = apply_user(client, ROOT, password, &roles_of(auth, ROOT)).await?;
@@ -232,7 +264,7 @@ async fn apply_accounts(
     if existed && needs_password(ROOT, applied, wanted) {
         set_password(client, ROOT, password).await?;
     }
-    Ok(())
+    Ok(unconfirmed_roles)
 }
 
 fn roles_of(auth: &Auth, user: &str) -> BTreeSet<String> {
@@ -297,6 +329,8 @@ async fn apply_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
 
     for role in roles {
         let name = role.name.clone();
+        undeclared::mark_role(client, &name).await?;
+
         let mut has = match client.call(pb::AuthRoleGetRequest { role: name.clone() }).await {
             Ok(role) => role.perm,
             Err(error) if error.is_server("role name not found") => {
@@ -401,7 +435,8 @@ mod tests {
         let client = Client::connect(Options::new([&member.url])).await.expect("a client");
         let passwords = ["alice", "root", "zoe"].map(|user| (user.to_owned(), format!("of {user}"))).into();
         let wanted = Accounts { from: "spec-life".to_owned(), ..Accounts::default() };
-        let made = apply_accounts(&client, &Auth::default(), &passwords, &Accounts::default(), &wanted).await;
+        let made =
+            apply_accounts(&client, &Auth::default(), &passwords, &Accounts::default(), &wanted, false).await;
         assert!(made.is_ok());
         let calls = member.calls();
         assert_eq!(calls[calls.len() - 2..], ["AuthEnable", "UserChangePassword"]);

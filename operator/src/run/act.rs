@@ -296,9 +296,20 @@ impl StepContext<'_> {
             // After a restore or a promotion, the cluster ID may differ, so clear it to have it read from the members
             // again. Also clear the conditions: the length of an outage is measured from their transition times, and
             // must be counted from the start of the new epoch.
-            Note::Epoch(epoch, None) => json!({"epoch": epoch, "clusterId": null, "conditions": null}),
-            Note::Epoch(epoch, Some(release)) => {
-                json!({"epoch": epoch, "clusterId": null, "conditions": null, "release": release})
+            Note::Epoch(epoch, release) => {
+                let world = &self.seen.world;
+                let mut status = json!({"epoch": epoch, "clusterId": null, "conditions": null});
+
+                if let Some(release) = release {
+                    status["release"] = json!(release);
+                }
+                if world.inherits_data() {
+                    status["inheritedData"] = json!(true);
+                }
+                if self.cluster.spec.auth.is_some() && world.begins_from_seed(*epoch) {
+                    status["awaitsAccounts"] = json!(true);
+                }
+                status
             }
             Note::Adopted => json!({"adopted": true}),
             Note::Move(last) => json!({"lastMove": last}),
@@ -383,6 +394,7 @@ impl StepContext<'_> {
                 spec.start = Start::Recover;
                 spec.restore = Some(restore.clone());
                 spec.raising = true;
+                spec.leaving = false;
             }
             Change::Raised(outcome) => {
                 if outcome.is_ok() {
@@ -394,6 +406,9 @@ impl StepContext<'_> {
                 spec.member_id = None;
             }
             Change::Leave => spec.leaving = true,
+            Change::Retire => {
+                return self.update_volume_record(name, |memo| memo.retired = Some(spec.epoch)).await;
+            }
             Change::Joinable => spec.alone = false,
             Change::LastLeader(leads) => {
                 let epoch = leads.then(|| spec.epoch.to_string());

@@ -11,8 +11,8 @@ use super::context::Operator;
 use super::observe::{self, Objects, Seen};
 use super::secrets::{self, Material, Missing};
 use super::{
-    Failed, accounts, admission, backup, labels, log, orphans, placement, quotas, restore, services, status,
-    volumes,
+    Failed, accounts, admission, backup, labels, log, orphans, placement, quotas, repeated_restores, restore,
+    services, status, volumes,
 };
 use crate::api::{Accounts, EtcdCluster, names};
 use crate::plan::admission::{QUOTA_EXCEEDED, replacements};
@@ -46,7 +46,8 @@ pub async fn reconcile(operator: &Operator, cached: &EtcdCluster) -> Result<Acti
 
     // The caches only show whether there is work. Each step is planned from objects that were read just before it.
     let objects = Objects::cached(operator, cached);
-    let mut pass = Box::pin(Reconcile::new(operator, cached.clone(), objects, Carried::default())).await?;
+    let cluster = repeated_restores::record(operator, cached, &objects.restores).await?;
+    let mut pass = Box::pin(Reconcile::new(operator, cluster, objects, Carried::default())).await?;
     if pass.next_step().is_some() {
         pass = pass.observe_again().await?;
     }
@@ -337,8 +338,16 @@ impl<'a> Reconcile<'a> {
         let (Some(link), Some(_)) = (self.seen.link.clone(), &self.seen.world.roster) else {
             return Ok(false);
         };
-        match accounts::settle(operator, cluster, &link.client()).await {
-            Ok(AccountsOutcome::Unchanged) => {}
+        let outcome = accounts::settle(operator, cluster, &link.client()).await;
+        if self.seen.world.noted.awaits_accounts
+            && outcome.as_ref().is_ok_and(AccountsOutcome::admits_clients)
+        {
+            status::admit_clients(operator, cluster).await?;
+            return Ok(true);
+        }
+
+        match outcome {
+            Ok(AccountsOutcome::NotYet | AccountsOutcome::Unchanged) => {}
             Ok(AccountsOutcome::Disabled) => {
                 self.record_accounts(None).await?;
                 return Ok(true);
@@ -347,7 +356,9 @@ impl<'a> Reconcile<'a> {
                 self.record_accounts(Some(&accounts)).await?;
                 return Ok(true);
             }
-            Err(Missing::Problem(problem)) => self.problems.push(problem),
+            Ok(AccountsOutcome::Incomplete(problem)) | Err(Missing::Problem(problem)) => {
+                self.problems.push(problem)
+            }
             Err(Missing::Failed(failed)) => {
                 self.problems.push(Problem { reason: "AccountsFailed", message: failed.to_string() });
             }

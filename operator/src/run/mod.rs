@@ -31,6 +31,7 @@ mod pod_status;
 mod pods;
 mod quotas;
 mod refusals;
+mod repeated_restores;
 mod reports;
 mod restore;
 mod secrets;
@@ -39,7 +40,7 @@ mod settings;
 mod status;
 #[cfg(test)]
 mod tests;
-mod undeclared_users;
+mod undeclared;
 mod unreadable;
 mod upgrade_check;
 mod volumes;

@@ -21,9 +21,7 @@ use super::context::Operator;
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
-use super::{
-    accounts, origins, pod_status, reports, restore, settings, status, undeclared_users, unreadable,
-};
+use super::{accounts, origins, pod_status, reports, restore, settings, status, undeclared, unreadable};
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
 use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
@@ -147,6 +145,7 @@ pub async fn observe(
     let credentials = Credentials::read(operator, cluster, objects, noted.epoch).await?;
     let mut problems = Vec::from_iter(adopted.problem.clone());
     problems.extend(credentials.problems());
+    problems.extend(restore::unraised_revision(objects, noted.epoch));
 
     let mut members = members(operator, cluster, objects, &credentials);
     detect_old_tools(operator, cluster, &members);
@@ -230,7 +229,8 @@ fn detect_old_tools(operator: &Operator, cluster: &EtcdCluster, members: &[Membe
 /// Returns the pods to query. Members of earlier epochs are left out, and the pod of a member that has just been promoted
 /// still belongs to one.
 fn targets(objects: &Objects, adopted: &Adopted, members: &[Member], epoch: Epoch) -> Vec<Target> {
-    let is_current = |member: &Member| member.epoch == epoch && !member.filling && !member.raising;
+    let is_current =
+        |member: &Member| member.epoch == epoch && !member.filling && !member.raising && !member.is_retired;
     let is_queried =
         |pod: &Pod| members.iter().any(|member| member.name == pod.name_any() && is_current(member));
     let own = objects.pods.iter().map(|pod| &**pod).filter(|pod| is_queried(pod));
@@ -262,7 +262,7 @@ async fn query(
         problems.push(accounts::missing_password());
     }
     problems.extend(accounts::lost_authentication(cluster, state.is_auth_enabled));
-    problems.extend(undeclared_users::problem(cluster));
+    problems.extend(undeclared::problems(cluster));
 
     (responses, state)
 }
@@ -378,6 +378,7 @@ fn noted(cluster: &EtcdCluster, material: Option<&Material>) -> Noted {
         },
         settings,
         last_move: status.last_move,
+        awaits_accounts: status.awaits_accounts,
         epoch: status.epoch,
         release: status.release,
         born: status.cluster_id.is_some() || status.epoch > 1,
@@ -496,6 +497,7 @@ fn member(
     let (name, spec) = (record.name_any(), &record.spec);
     let volume = objects.volumes.iter().find(|volume| volume.name_any() == name);
     let pod = objects.pods.iter().find(|pod| pod.name_any() == name);
+    let memo = volume.and_then(|volume| VolumeRecord::of(volume));
     Member {
         epoch: spec.epoch,
         start: spec.start,
@@ -509,8 +511,9 @@ fn member(
         raising: spec.raising,
         raise_failure: spec.raise_failure.clone(),
         leaving: spec.leaving,
+        is_retired: spec.leaving && memo.as_ref().is_some_and(|memo| memo.retired == Some(spec.epoch)),
         is_last_leader: record.is_last_leader(),
-        release: volume.and_then(|volume| VolumeRecord::of(volume)?.release),
+        release: memo.and_then(|memo| memo.release),
         volume: match volume {
             None => Volume::None,
             Some(other) if spec.volume.is_some() && other.uid() != spec.volume => {

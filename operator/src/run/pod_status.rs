@@ -209,6 +209,17 @@ pub fn ready_for(pod: &Pod, now: Timestamp) -> Duration {
     since.and_then(|since| now.duration_since(since).try_into().ok()).unwrap_or_default()
 }
 
+/// Returns when a pod that is not ready was last ready. The kubelet records that even while the operator is down.
+pub fn last_ready(pod: &Pod) -> Option<Timestamp> {
+    let status = pod.status.as_ref()?;
+    let since =
+        condition(status, "Ready").filter(|ready| ready.status != "True")?.last_transition_time.as_ref()?;
+
+    // A pod gets its first conditions together with its start time, and both are rounded to seconds.
+    let was_ready = seconds_since(status.start_time.as_ref()?, since.0) > 1;
+    was_ready.then_some(since.0)
+}
+
 /// Returns whether the last exit of the pod's container was an OOM kill, even if it runs again.
 pub fn was_oom_killed(pod: &Pod) -> bool {
     let container = pod.status.as_ref().and_then(current_container);

@@ -18,10 +18,11 @@ use serde_json::json;
 
 use super::context::Operator;
 use super::observe::Objects;
+use super::repeated_restores::{self, is_reapplied};
 use super::{Failed, log, pod_status, status};
-use crate::api::{DoneRestore, EtcdCluster, EtcdRestore, EtcdRestoreStatus, NoQuorumPeriod, Restore};
+use crate::api::{EtcdCluster, EtcdRestore, EtcdRestoreStatus, NoQuorumPeriod, Restore, names};
 use crate::objects::job::{Archive, is_own_newest_state};
-use crate::plan::report::Finding;
+use crate::plan::report::{Finding, Problem};
 use crate::plan::{RestoreRequest, Roster, Source, World, restore_text};
 
 /// How long the quorum must be missing before a promotion discards writes that only other members hold.
@@ -35,11 +36,6 @@ const DOWN_SECONDS: i64 = 180;
 const OLD_SECONDS: i64 = 3600;
 /// The same for a cluster that is available, and so acknowledges writes that the restore would discard.
 const OLD_WHILE_SERVING_SECONDS: i64 = 600;
-/// An EtcdRestore that was created within this many seconds of its EtcdCluster is assumed to come from the same
-/// re-applied manifests, and is not run.
-const TOGETHER_SECONDS: i64 = 15;
-/// The number of completed restores that the cluster's status remembers.
-const MAX_RECORDED_RESTORES: usize = 50;
 const COMPLETE: &str = "Complete";
 
 /// Returns whether the restore names a member or has an archive.
@@ -52,7 +48,7 @@ fn seconds(time: Option<&Time>) -> i64 {
 }
 
 /// Returns the creation time in seconds since 1970.
-fn created_at(object: &impl kube::Resource) -> i64 {
+pub(super) fn created_at(object: &impl kube::Resource) -> i64 {
     seconds(object.creation_timestamp().as_ref())
 }
 
@@ -73,18 +69,14 @@ fn has_expired(restore: &EtcdRestore, objects: &Objects, is_serving: bool) -> bo
     }
 }
 
-/// Returns whether the restore was probably re-applied from a manifest or a namespace backup, and must not run again.
-/// This is assumed in two cases:
-///
-/// - A restore with the same name has already completed.
-/// - The restore was created together with its cluster, whose new status lists no earlier restores.
-fn is_reapplied(cluster: &EtcdCluster, restore: &EtcdRestore) -> bool {
-    if created_at(restore) < created_at(cluster) + TOGETHER_SECONDS {
-        return true;
-    }
-    let (name, uid) = (restore.name_any(), restore.uid().unwrap_or_default());
-    let mut done = cluster.status.iter().flat_map(|status| &status.restores);
-    done.any(|done| done.name == name && done.uid != uid)
+/// Returns whether a member has stopped being ready since the restore was created. A time in the future comes from a wrong
+/// clock, and would refuse every restore until then.
+fn has_served_since(restore: &EtcdRestore, objects: &Objects) -> bool {
+    let period = created_at(restore) + 1..=Timestamp::now().as_second();
+    let members =
+        objects.pods.iter().filter(|pod| pod.labels().get(names::ROLE).is_none_or(|role| role != "job"));
+
+    members.filter_map(|pod| pod_status::last_ready(pod)).any(|time| period.contains(&time.as_second()))
 }
 
 /// Returns the restore to execute now.
@@ -120,6 +112,8 @@ pub fn order(cluster: &EtcdCluster, objects: &Objects, roster: Option<&Roster>) 
         source,
         is_old: has_expired(restore, objects, is_serving),
         is_newest: is_own_newest_state(cluster, &restore.spec.point()),
+        has_served_since: has_served_since(restore, objects),
+        may_be_inherited: repeated_restores::may_be_inherited(cluster, restore),
         is_followed: is_down(cluster) && restores.iter().any(is_later),
     })
 }
@@ -156,6 +150,29 @@ pub fn point(cluster: &EtcdCluster, objects: &Objects, epoch: i32) -> Option<Res
         0 => cluster.spec.restore.clone(),
         _ => current(cluster, &objects.restores).map(|restore| restore.spec.point()),
     }
+}
+
+/// Reports a promotion that could not raise the revision. Only a person knows when all clients have been restarted, and
+/// confirms that by deleting the EtcdRestore.
+pub fn unraised_revision(objects: &Objects, epoch: i32) -> Option<Problem> {
+    let member = objects
+        .members
+        .iter()
+        .find(|member| member.spec.epoch == epoch && member.spec.raise_failure.is_some())?;
+    let restore = objects.restores.iter().find(|restore| restore.uid() == member.spec.restore)?;
+    let has_succeeded =
+        restore.status.as_ref()?.conditions.iter().any(|condition| condition.reason == "Done");
+    if !has_succeeded {
+        return None;
+    }
+
+    let message = format!(
+        "The promotion of {} could not raise the revision, so watches may miss events, and caches may be stale. Next: \
+         restart all clients that have run since before it. Then run `kubectl delete etcdrestore {}`",
+        member.name_any(),
+        restore.name_any()
+    );
+    Some(Problem { reason: "RevisionNotRaised", message })
 }
 
 /// Updates the status of all open restores.
@@ -198,8 +215,8 @@ fn progress(
     if is_reapplied(cluster, restore) {
         let message = format!(
             "{} is skipped, because it looks like a re-applied manifest: either it was created together with its \
-             cluster, or another EtcdRestore with the same name has already run. Next: create an EtcdRestore with a \
-             new name",
+             cluster, or the cluster has already had an EtcdRestore with this name. Next: if the manifest is old, \
+             delete it. Otherwise create an EtcdRestore with a new name",
             restore.name_any()
         );
         return incomplete("Failed", message);
@@ -274,23 +291,16 @@ pub async fn end(
     restore: &EtcdRestore,
     outcome: &Result<String, String>,
 ) -> Result<(), Failed> {
-    let this = DoneRestore { name: restore.name_any(), uid: restore.uid().unwrap_or_default() };
-    let done = cluster.status.as_ref().map_or(&[][..], |status| &status.restores);
-    if outcome.is_ok() && !done.contains(&this) {
+    if outcome.is_ok() && !repeated_restores::has_completed(cluster, restore) {
         let is_other = |other: &&Arc<EtcdRestore>| other.is_open() && other.uid() != restore.uid();
         for other in restores.iter().filter(is_other) {
-            let (cluster, name) = (cluster.name_any(), &this.name);
+            let (cluster, name) = (cluster.name_any(), restore.name_any());
             let text = format!(
                 "{cluster} was restored by {name} in the meantime. Next: create a new EtcdRestore if it is still needed"
             );
             write_outcome(operator, other, &Err(text)).await?;
         }
-        let kept = done.iter().skip((done.len() + 1).saturating_sub(MAX_RECORDED_RESTORES));
-        let known: Vec<_> = kept.chain([&this]).collect();
-        let clusters: Api<EtcdCluster> =
-            Api::namespaced(operator.client.clone(), &cluster.namespace().unwrap_or_default());
-        let patch = Patch::Merge(json!({"status": {"restores": known}}));
-        clusters.patch_status(&cluster.name_any(), &PatchParams::default(), &patch).await?;
+        repeated_restores::record_completion(operator, cluster, restore).await?;
     }
     write_outcome(operator, restore, outcome).await
 }
@@ -539,6 +549,163 @@ mod tests {
             let expected = json!({"name": "ETCDUTL_REFUSE_GAPS", "value": "true"});
             assert!(variables.as_array().is_some_and(|all| all.contains(&expected)), "{variables}");
         }
+    }
+
+    /// Returns whether the operator has begun to download data for the only EtcdRestore.
+    async fn runs(server: &Arc<Server>) -> bool {
+        assert!(reconcile_once(server).await);
+        let uid =
+            server.all("etcdrestores").into_values().next().expect("it exists")["metadata"]["uid"].clone();
+
+        server.all("etcdmembers").values().any(|member| member["spec"]["restore"] == uid)
+    }
+
+    #[tokio::test]
+    async fn a_restore_that_has_failed_or_was_cancelled_runs_again_only_with_another_spec() {
+        for has_failed in [true, false] {
+            let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}})).await;
+            order(&server, json!({"cluster": "demo", "toMark": "m"}));
+            assert!(runs(&server).await);
+            if has_failed {
+                fail(&server, "demo-2", Some("permanent"));
+                assert!(!runs(&server).await);
+            }
+
+            for (mark, is_run) in [("m", false), ("corrected", true), ("m", false)] {
+                server.remove("etcdrestores", "back");
+                order(&server, json!({"cluster": "demo", "toMark": mark}));
+                assert_eq!(runs(&server).await, is_run, "{mark}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restore_with_a_generated_name_runs_once() {
+        let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}})).await;
+
+        for (name, mark, is_run) in [("hook-a", "m", true), ("hook-b", "m", false), ("hook-c", "n", true)] {
+            let now = super::Timestamp::now().to_string();
+            let metadata =
+                json!({"name": name, "generateName": "hook-", "namespace": "shop", "creationTimestamp": now});
+            server.put(
+                "etcdrestores",
+                json!({"metadata": metadata, "spec": {"cluster": "demo", "toMark": mark}}),
+            );
+
+            assert_eq!(runs(&server).await, is_run, "{name}");
+            server.remove("etcdrestores", name);
+        }
+    }
+
+    /// The first entry is as release 0.9.0 has written it.
+    #[tokio::test]
+    async fn no_number_of_later_restores_makes_a_cluster_forget_a_completed_one() {
+        let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}})).await;
+        let later = (0..60).map(|number| json!({"name": format!("later-{number}"), "uid": "other"}));
+        let known = Vec::from_iter([json!({"name": "back", "uid": "first"})].into_iter().chain(later));
+        server.change("etcdclusters", "demo", &json!({"status": {"restores": known}}));
+
+        let operator = operator(&server).await;
+        let last = json!({"metadata": {"name": "last", "uid": "last"}, "spec": {"cluster": "demo"}});
+        let last = serde_json::from_value(last).unwrap();
+        assert!(
+            super::repeated_restores::record_completion(&operator, &demo(&operator), &last).await.is_ok()
+        );
+
+        order(&server, json!({"cluster": "demo", "toMark": "m"}));
+        assert!(!runs(&server).await);
+    }
+
+    #[tokio::test]
+    async fn a_recreated_cluster_runs_only_a_restore_with_its_own_uid() {
+        for (annotation, is_run) in [(None, false), (Some("earlier"), false), (Some("own"), true)] {
+            let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}})).await;
+            let mut cluster = server.all("etcdclusters")["demo"].clone();
+            assert_eq!(cluster["status"]["inheritedData"], Value::Null);
+            let earlier = cluster["metadata"]["uid"].clone();
+
+            delete_cluster(&server);
+            cluster["status"] = Value::Null;
+            server.put("etcdclusters", cluster);
+            assert!(reconcile_once(&server).await);
+            server.change("etcdmembers", "demo-1", &json!({"spec": {"voted": true}}));
+
+            let own = server.all("etcdclusters")["demo"]["metadata"]["uid"].clone();
+            order(&server, json!({"cluster": "demo", "toMark": "m"}));
+            if let Some(annotation) = annotation {
+                let annotations =
+                    json!({"retcd.io/cluster-uid": if annotation == "own" { own } else { earlier }});
+                server.change("etcdrestores", "back", &json!({"metadata": {"annotations": annotations}}));
+            }
+            assert_eq!(runs(&server).await, is_run, "{annotation:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restore_without_a_target_fails_if_a_pod_was_ready_while_the_operator_was_down() {
+        let at = |seconds: i64| {
+            super::Timestamp::from_second(super::Timestamp::now().as_second() + seconds).unwrap()
+        };
+
+        // The restore was created 100 seconds ago.
+        for (started, unready, is_run) in
+            [(-900, -50, false), (-900, -200, true), (-50, -50, true), (-900, 600, true)]
+        {
+            let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}})).await;
+            let ready =
+                json!({"type": "Ready", "status": "False", "lastTransitionTime": at(unready).to_string()});
+            let status =
+                json!({"startTime": at(started).to_string(), "conditions": [ready], "containerStatuses": []});
+            server.change("pods", "demo-1", &json!({"status": status}));
+
+            order(&server, json!({"cluster": "demo"}));
+            server.change(
+                "etcdrestores",
+                "back",
+                &json!({"metadata": {"creationTimestamp": at(-100).to_string()}}),
+            );
+            assert_eq!(runs(&server).await, is_run, "{started} {unready}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restored_member_gets_no_voter_label_before_its_accounts() {
+        for (auth, role) in [(json!({}), "learner"), (Value::Null, "voter")] {
+            let server = born(json!({"backup": {"url": "s3://b/p"}, "auth": auth}));
+            order(&server, json!({"cluster": "demo", "toMark": "m"}));
+            assert!(runs(&server).await);
+
+            server.change("pods", "demo-1", &json!({"status": {"phase": "Succeeded"}}));
+            assert!(reconcile_once(&server).await);
+
+            let metadata = &server.all("pods")["demo-1"]["metadata"];
+            assert_eq!(metadata["annotations"]["retcd.io/run"], "member");
+            assert_eq!(metadata["labels"]["retcd.io/role"], role);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unraised_revision_is_reported_until_its_restore_is_deleted() {
+        let server = serving(json!({"size": 1})).await;
+        order(&server, json!({"cluster": "demo", "member": "demo-1"}));
+        let uid = server.all("etcdrestores")["back"]["metadata"]["uid"].clone();
+        server.change(
+            "etcdmembers",
+            "demo-1",
+            &json!({"spec": {"restore": uid, "raiseFailure": "no space"}}),
+        );
+
+        for _ in 0..2 {
+            assert!(reconcile_once(&server).await);
+        }
+        assert_eq!(
+            (said(&server).0, condition(&server, "Degraded").0),
+            ("Done".into(), "RevisionNotRaised".into())
+        );
+
+        server.remove("etcdrestores", "back");
+        assert!(reconcile_once(&server).await);
+        assert_eq!(condition(&server, "Degraded").0, "Healthy");
     }
 
     #[tokio::test]

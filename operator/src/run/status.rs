@@ -197,7 +197,7 @@ fn summary_of(world: &World, member: &Member) -> &'static str {
     if member.filling {
         return "Restoring";
     }
-    if member.epoch < world.epoch() || (world.was_removed(member) && !member.leaving) {
+    if world.is_left(member) || (world.was_removed(member) && !member.leaving) {
         return LEFT_BEHIND;
     }
     if member.is_lost() {
@@ -246,9 +246,26 @@ pub async fn write_accounts(
         }
         new["roles"] = json!(accounts.roles);
         new["unconfirmedUsers"] = json!(accounts.unconfirmed_users);
+        new["unconfirmedRoles"] = json!(accounts.unconfirmed_roles);
     }
 
     let patch = Patch::Merge(json!({"status": {"accounts": new}}));
     clusters.patch_status(&cluster.name_any(), &PatchParams::default(), &patch).await?;
     Ok(())
+}
+
+/// Lets the client Service select members again. An outdated `cluster` must not end the wait of a later epoch.
+pub async fn admit_clients(operator: &Operator, cluster: &EtcdCluster) -> Result<(), Failed> {
+    let metadata = json!({"resourceVersion": cluster.resource_version()});
+    let patch = Patch::Merge(json!({"metadata": metadata, "status": {"awaitsAccounts": null}}));
+
+    match operator
+        .api::<EtcdCluster>(cluster)
+        .patch_status(&cluster.name_any(), &PatchParams::default(), &patch)
+        .await
+    {
+        // The cluster has changed, which causes another reconcile.
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+        written => Ok(written.map(drop)?),
+    }
 }

@@ -49,7 +49,7 @@ fn rejected_settings_replace_no_pod_even_after_a_crash() {
 /// The refused deletion used to precede every other step, so that no member got a new pod or a replacement.
 #[test]
 fn a_pvc_that_must_not_be_deleted_holds_up_nothing_else() {
-    for (size, wanted) in [(5, 3), (3, 1), (3, 3)] {
+    for (size, wanted) in [(5, 3), (4, 3), (3, 3)] {
         let mut cluster = settled(size);
         cluster.sim.admission.policy = Some(Policy::VolumeDeletions);
         cluster.sim.size = wanted;

@@ -565,14 +565,16 @@ fn a_learner_is_not_promoted_while_it_is_cut_off_from_the_leader() {
 }
 
 #[test]
-fn a_removed_member_keeps_its_pvc_while_the_last_voter_has_lost_its_persistent_volume() {
-    let mut sim = settled(2);
-    sim.size = 1;
-    while !matches!(sim.plan(), Next::Do(Step::DeleteVolume { .. }, _)) {
+fn a_removed_member_keeps_its_pvc_while_a_quorum_has_lost_its_persistent_volumes() {
+    let mut sim = settled(4);
+    sim.size = 3;
+    let is_about_to_delete = (0..100).any(|_| {
         sim.turn();
-    }
+        matches!(sim.plan(), Next::Do(Step::DeleteVolume { .. }, _))
+    });
+    assert!(is_about_to_delete);
 
     let mut world = sim.world();
-    world.members[0].volume = Volume::Other { uid: "lost".to_owned() };
+    world.members[..2].iter_mut().for_each(|member| member.volume = Volume::Other { uid: "lost".to_owned() });
     assert!(!matches!(next(&world), Next::Do(Step::DeleteVolume { .. }, _)));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use operator::plan::{Change, Note, PodState, Run, Step, World};
 
 use super::sequence::{Status, TURN};
-use super::{Disk, Process, Sim, template_of, truth};
+use super::{Disk, Process, Sim, losses, template_of, truth};
 
 /// How long the status may stay `Healthy` during a fault.
 const REPORT_LIMIT: Duration = Duration::from_secs(60);
@@ -120,6 +120,7 @@ impl Invariants {
         let restarted = stopped.filter(|name| sim.is_meant_to_run(name));
         let is_fenced = stopped.is_some_and(|name| sim.fenced.contains(name));
         let is_hidden = sim.is_quorum_hidden() && (restarted.is_some() || is_fenced);
+        losses::check_step(sim, step)?;
 
         match step {
             Step::Note(Note::Epoch(epoch, _)) => {
@@ -194,6 +195,7 @@ impl Invariants {
     pub(super) fn check_status(&mut self, sim: &Sim, status: &Status) -> Checked {
         self.end_trial(sim);
         truth::check(sim, status)?;
+        losses::check_state(sim)?;
 
         let mut running =
             sim.pods.keys().filter_map(|name| sim.live(name)).map(|data| &sim.clusters[data.cluster]);
@@ -411,7 +413,7 @@ impl Sim {
         self.clusters[cluster].peers.iter().filter(|(_, row)| !row.learner).map(|(id, _)| *id).collect()
     }
 
-    fn has_all_writes(&self, disk: &Disk) -> bool {
+    pub(super) fn has_all_writes(&self, disk: &Disk) -> bool {
         disk.data.is_some_and(|data| {
             self.clusters[data.cluster].served && data.index >= self.clusters[data.cluster].confirmed
         })

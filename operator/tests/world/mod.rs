@@ -8,6 +8,7 @@ pub mod changes;
 pub mod edits;
 pub mod flaws;
 mod invariants;
+mod losses;
 mod neighbours;
 pub mod nodes;
 mod reconciler;
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use doctor::state::Health;
-use operator::api::{Move, PodSettings, Program, Release, Settings, Start};
+use operator::api::{Backup, Move, PodSettings, Program, Release, Settings, Start};
 use operator::plan::origins::gives_own_urls;
 use operator::plan::settings::{Rejection, for_pod};
 use operator::plan::versions::{Images, minor};
@@ -85,6 +86,8 @@ pub struct Disk {
     node: Option<String>,
     /// The pool of that node. The first pod on the disk decides it.
     pool: Option<u32>,
+    /// The epoch in which its member was retired.
+    retired: Option<Epoch>,
     /// The recovery target that its cluster began with.
     target: Option<usize>,
     /// Whether the PVC was deleted. It disappears together with its pod.
@@ -117,6 +120,8 @@ struct Process {
     created: u64,
     /// For how many turns it has been ready.
     ready_turns: u32,
+    /// The newest ID when it was last ready, which shows whether that was after an EtcdRestore was created.
+    last_ready: u64,
     was_oom_killed: bool,
     rejected: Option<Rejection>,
     state: PodState,
@@ -134,6 +139,10 @@ struct Cluster {
     served: bool,
     /// The namespace in its peer URLs.
     namespace: u32,
+    /// Whether it has accounts that were removed from `spec.auth`.
+    has_removed_accounts: bool,
+    /// If it was restored, the number of writes that had been acknowledged when it was downloaded.
+    downloaded_writes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -186,6 +195,14 @@ pub struct Sim {
     are_orders_old: bool,
     /// Whether restores from the archive ask for its newest state.
     pub lacks_restore_target: bool,
+    /// The IDs of the EtcdRestores that were written for an earlier EtcdCluster.
+    replayed_orders: Vec<String>,
+    /// `status.inheritedData`.
+    has_inherited_data: bool,
+    pub has_auth: bool,
+    /// Whether etcd refuses the operator's requests about users and roles.
+    pub refuses_accounts: bool,
+    pub has_backup: bool,
     /// How long there has been no quorum.
     silence: usize,
     /// Pods with these settings run but never become ready.
@@ -300,6 +317,11 @@ impl Sim {
             ended: Vec::new(),
             are_orders_old: false,
             lacks_restore_target: false,
+            replayed_orders: Vec::new(),
+            has_inherited_data: false,
+            has_auth: false,
+            refuses_accounts: false,
+            has_backup: false,
             silence: 0,
             slow_template: None,
             away: Vec::new(),
@@ -387,6 +409,10 @@ impl Sim {
         self.orders.clear();
         self.noted = Noted::default();
         self.noted_version = self.next_id();
+        self.has_inherited_data = false;
+
+        // Without the status, nothing proves which accounts were removed.
+        self.clusters.iter_mut().for_each(|cluster| cluster.has_removed_accounts = false);
     }
 
     /// Leaves only the records that the operator of release 0.8.0 writes. It took one ready probe as proof of settings.
@@ -431,7 +457,9 @@ impl Sim {
         }
 
         let release = self.noted.release.as_ref().unwrap_or(&self.wanted).clone();
-        Settings { release, pod: Some(pod), flags: BTreeMap::new(), backup: None }
+        let backup =
+            self.has_backup.then(|| Backup { url: "s3://b/p".to_owned(), secret: None, retention: None });
+        Settings { release, pod: Some(pod), flags: BTreeMap::new(), backup }
     }
 
     fn wanted_template(&self) -> String {
@@ -461,7 +489,7 @@ impl Sim {
     fn current_voters(&self) -> impl Iterator<Item = &String> {
         let voters =
             self.records.iter().filter(|(_, record)| record.voted && record.epoch == self.noted.epoch);
-        voters.map(|(name, _)| name)
+        voters.map(|(name, _)| name).filter(|name| !self.is_retired(name))
     }
 
     fn leads_to_majority(&self, cluster: usize) -> bool {
@@ -640,8 +668,9 @@ impl Sim {
         // A volume whose PVC is deleted can disappear at any time.
         let stays = |name: &String| self.volumes.get(name).is_some_and(|disk| !disk.leaving);
         let up = others.iter().filter(|(id, row)| self.is_up(cluster, **id) && stays(&row.name)).count();
-        // The only volume with restored data is as critical as the last volume of a cluster.
-        let is_only = self.volumes[&name].data.is_some_and(|data| data.cluster != cluster);
+        // The only volume with restored data, or with data that can be promoted, is as critical as the last one of a cluster.
+        let disk = &self.volumes[&name];
+        let is_only = disk.data.is_some_and(|data| data.cluster != cluster || disk.retired.is_some());
         if !is_only && up > (own.len() + others.len()) / 2 {
             match random.below(3) {
                 0 => self.empty_disk(&name),
@@ -665,6 +694,9 @@ impl Sim {
             let is_ready = self.is_ready(&name);
             let pod = self.pods.get_mut(&name).expect("it exists");
             pod.ready_turns = if is_ready { pod.ready_turns + 1 } else { 0 };
+            if is_ready {
+                pod.last_ready = self.ids;
+            }
         }
         for cluster in 0..self.clusters.len() {
             if !self.leads_to_majority(cluster) {
@@ -734,13 +766,17 @@ impl Sim {
             self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
             return;
         }
-        // A very late step may start a member from before a restore. It finds no quorum until it is stopped again.
-        if self.records.get(name).is_some_and(|record| !record.filling && record.epoch < self.noted.epoch) {
+        // A very late step may start a member that was left behind. It finds no quorum until it is stopped again.
+        let is_old =
+            self.records.get(name).is_some_and(|record| !record.filling && record.epoch < self.noted.epoch);
+        if is_old || self.is_retired(name) {
             return;
         }
         let Some(data) = self.volumes.get(name).map(|disk| disk.data) else { return };
         let server = minor(&pod.release.version).expect("a version");
         let namespace = self.namespace;
+        let has_removed_accounts = self.has_auth && self.noted.epoch > 0 && pod.run == Run::Restore;
+        let downloaded_writes = self.written;
         let alone = |id, confirmed| Cluster {
             peers: BTreeMap::from([(id, Row { name: name.to_owned(), learner: false, foreign: false })]),
             confirmed,
@@ -750,6 +786,8 @@ impl Sim {
             leader: id,
             served: false,
             namespace,
+            has_removed_accounts,
+            downloaded_writes,
         };
         let gone = || PodFailure { kind: PodFailureKind::Empty, text: "its data are gone".to_owned() };
         let is_filling = self.records.get(name).is_some_and(|record| record.filling);
@@ -958,6 +996,7 @@ impl Sim {
                 delay: Duration::ZERO,
                 served_settings: record.last_settings.clone(),
                 leaving: record.leaving,
+                is_retired: self.is_retired(name),
                 is_last_leader: record.last_led == Some(record.epoch),
                 release: disk.and_then(|disk| disk.release.clone()),
                 volume,
@@ -999,7 +1038,11 @@ impl Sim {
             adopted_pods: self.adopted.filter(|_| self.is_adopting),
             order: self.orders.first().map(|(id, source)| RestoreRequest {
                 id: id.clone(),
-                is_newest: self.lacks_restore_target,
+                is_newest: self.lacks_restore_target
+                    && *source == Source::Archive
+                    && !self.replayed_orders.contains(id),
+                has_served_since: self.has_served_since(id),
+                may_be_inherited: self.has_inherited_data && self.replayed_orders.contains(id),
                 is_old: self.are_orders_old,
                 is_followed: self.orders.len() > 1,
                 source: match source {
@@ -1096,6 +1139,9 @@ impl Sim {
         }
         match step {
             Step::Note(Note::Epoch(epoch, release)) => {
+                let world = self.world();
+                self.has_inherited_data |= world.inherits_data();
+                self.noted.awaits_accounts |= self.has_auth && world.begins_from_seed(*epoch);
                 self.noted.epoch = *epoch;
                 self.noted.release = release.clone().or(self.noted.release.take());
             }
@@ -1147,12 +1193,14 @@ impl Sim {
                         (record.alone, record.epoch, record.start) = (true, *epoch, Start::Recover);
                         record.restore = Some(restore.clone());
                         record.raising = true;
+                        record.leaving = false;
                     }
                     Change::Raised(outcome) => {
                         (record.raising, record.raise_failure, record.id) =
                             (false, outcome.clone().err(), None);
                     }
                     Change::Leave => record.leaving = true,
+                    Change::Retire => {}
                     Change::Served(settings) => record.last_settings = Some(settings.clone()),
                     Change::Joinable => record.alone = false,
                     Change::LastLeader(leads) => record.last_led = leads.then_some(record.epoch),
@@ -1163,6 +1211,9 @@ impl Sim {
                     disk.original = None;
                     if gives_own_urls(change) {
                         disk.namespace = Some(self.namespace);
+                    }
+                    if *change == Change::Retire {
+                        disk.retired = Some(record.epoch);
                     }
                     if *change == Change::Filled {
                         disk.target = self.target;
@@ -1184,6 +1235,7 @@ impl Sim {
                     class,
                     node: self.next_node(),
                     pool: None,
+                    retired: None,
                     target: self.target,
                     leaving: false,
                 };
@@ -1269,6 +1321,7 @@ impl Sim {
             is_dead: false,
             created: self.turns,
             ready_turns: 0,
+            last_ready: 0,
             was_oom_killed: false,
             rejected,
             state: PodState::Down(None),

@@ -30,6 +30,8 @@ pub enum Faults {
     Neighbours,
     /// Besides all that the neighbours do, nodes lack room for new settings, and copies have visible originals.
     Crowding,
+    /// Besides outages, the operator is down during restores, which bring back removed accounts, and are applied again.
+    Losses,
 }
 
 /// What the user can see.
@@ -95,14 +97,21 @@ impl Sequence {
 
         let kinds;
         (kinds, sim.probe_turns) = match faults {
-            Faults::Outages | Faults::Neighbours | Faults::Crowding => (14, 0),
+            Faults::Outages | Faults::Neighbours | Faults::Crowding | Faults::Losses => (14, 0),
             Faults::All => (20, 5),
         };
         let interferences = match faults {
-            Faults::Outages | Faults::All => 0,
+            Faults::Outages | Faults::All | Faults::Losses => 0,
             Faults::Neighbours => 13,
             Faults::Crowding => 25,
         };
+
+        let risks_losses = matches!(faults, Faults::Losses);
+        if risks_losses {
+            sim.has_auth = true;
+            sim.has_backup = true;
+            sim.lacks_restore_target = random.below(2) == 0;
+        }
 
         let mut sequence = Self::new(sim);
         while !sequence.sim.is_as_wanted() {
@@ -112,6 +121,8 @@ impl Sequence {
         for _ in 0..ACTIONS {
             if interferences > 0 && random.below(3) > 0 {
                 sequence.log.push(sequence.sim.interfere(&mut random, interferences));
+            } else if risks_losses && random.below(2) == 0 {
+                sequence.log.push(sequence.sim.risk_loss(&mut random));
             } else {
                 sequence.act(&mut random, kinds);
             }
@@ -122,6 +133,10 @@ impl Sequence {
                 sequence.turn();
                 if random.below(20) == 0 {
                     sequence.restart_operator();
+                }
+                if risks_losses && sequence.sim.is_switching() && random.below(3) == 0 {
+                    let action = sequence.sim.miss_turns(&mut random);
+                    sequence.record(action);
                 }
             }
         }
@@ -192,6 +207,7 @@ impl Sequence {
                 self.fail(violation, &status);
             }
             self.degraded = status.condition("Degraded").reason;
+            self.sim.apply_accounts();
             return status;
         }
     }

@@ -16,6 +16,7 @@ pub(super) fn check(sim: &Sim, status: &Status) -> Checked {
         .map(|disk| disk.memo.epoch)
         .fold(sim.noted.epoch, i32::max);
     let credible = sim.volumes.iter().filter(|(name, _)| !sim.feigns_damage(name)).map(|(_, disk)| disk);
+    let credible = credible.filter(|disk| disk.retired != Some(disk.memo.epoch));
     let intact = credible.filter(|disk| disk.memo.voted && disk.memo.epoch == epoch && !disk.leaving);
     let intact = Vec::from_iter(intact.filter_map(|disk| disk.data));
 

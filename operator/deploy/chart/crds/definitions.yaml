@@ -1949,10 +1949,23 @@ spec:
                   rootSecret:
                     description: The Secret that holds the password of root.
                     type: string
+                  unconfirmedRoles:
+                    description: The roles that are not in spec.auth, and may have been removed from it.
+                    items:
+                      type: string
+                    type: array
                   unconfirmedUsers:
                     description: The users that are not in spec.auth, and may have been removed from it.
                     items:
                       type: string
+                    type: array
+                  unmarkedRoles:
+                    description: |-
+                      The roles that came from spec.auth before the operator marked each such role with an empty role
+                      `retcd.io/managed/NAME`. A restore of data from that time does not bring them back.
+                    items:
+                      type: string
+                    nullable: true
                     type: array
                   unmarkedUsers:
                     description: |-
@@ -1974,6 +1987,11 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               adopted:
                 description: Whether the adoption of the StatefulSet is complete.
+                type: boolean
+              awaitsAccounts:
+                description: |-
+                  Whether spec.auth is still to be applied after a restore or a promotion. The client Service selects no member
+                  until then.
                 type: boolean
               clusterId:
                 description: The etcd cluster ID in hexadecimal. It is set when the cluster first serves.
@@ -2042,6 +2060,11 @@ spec:
                   spec.epoch has this value run.
                 format: int32
                 type: integer
+              inheritedData:
+                description: |-
+                  Whether the cluster began with the data of existing PVCs or of an archive. An EtcdRestore that discards writes
+                  then needs this cluster's UID in its annotation `retcd.io/cluster-uid`.
+                type: boolean
               lastMove:
                 description: The member that was last chosen to get the settings in the spec.
                 nullable: true
@@ -2127,14 +2150,16 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               restores:
-                description: |-
-                  The most recent completed EtcdRestores. An EtcdRestore that is re-created with one of these names is not run
-                  again.
+                description: The EtcdRestores that were created for this cluster. One that is created again is not run.
                 items:
-                  description: A completed EtcdRestore.
+                  description: An EtcdRestore that the operator has seen.
                   properties:
+                    fingerprint:
+                      description: A fingerprint of its spec. Absent in the entry of a completed restore, whose name cannot be used with any spec.
+                      nullable: true
+                      type: string
                     name:
-                      description: The name of the EtcdRestore.
+                      description: The name of the EtcdRestore, or its generateName.
                       type: string
                     uid:
                       description: The UID of the EtcdRestore.
@@ -2263,7 +2288,7 @@ spec:
               leaving:
                 description: |-
                   Whether the member is being removed. This is irreversible: the member leaves the member list, then its pod and
-                  PVC are deleted.
+                  PVC are deleted. In a cluster of fewer than three members, a former voter keeps its PVC as `LeftBehind`.
                 type: boolean
               memberId:
                 description: The etcd member ID in hexadecimal.
@@ -2504,7 +2529,7 @@ spec:
     name: v1
     schema:
       openAPIV3Schema:
-        description: 'Restores an EtcdCluster in place from an archive, or restarts it from the data of one member. Later writes are discarded. It runs once: do not keep it in Git.'
+        description: Restores an EtcdCluster in place from an archive, or restarts it from the data of one member. Later writes are discarded. It runs once, even if its manifest is applied again.
         properties:
           spec:
             description: Restores an EtcdCluster in place from an archive, or restarts it from the data of one member.

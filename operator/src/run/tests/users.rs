@@ -1,4 +1,4 @@
-//! Tests which users remain after a restore.
+//! Tests which users and roles remain after a restore.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -9,12 +9,39 @@ use prost::Message as _;
 use super::*;
 use crate::run::accounts::{self, AccountsOutcome};
 use crate::run::fake_member::{Answer, FakeMember, REFUSED};
-use crate::run::{status, undeclared_users};
+use crate::run::{status, undeclared};
 
 /// The roles of each user.
 type Users = BTreeMap<String, BTreeSet<String>>;
 
-fn answer(users: &mut Users, method: &str, request: &[u8]) -> Answer {
+#[derive(Clone, Default)]
+struct Data {
+    users: Users,
+    roles: BTreeSet<String>,
+}
+
+fn answer(data: &mut Data, method: &str, request: &[u8]) -> Answer {
+    let role = || pb::AuthRoleDeleteRequest::decode(request).expect("a request").role;
+
+    match method {
+        "RoleGet" if !data.roles.contains(&role()) => {
+            return Err((REFUSED, "etcdserver: role name not found"));
+        }
+        "RoleAdd" => drop(data.roles.insert(role())),
+        "RoleDelete" => {
+            data.roles.remove(&role());
+            data.users.values_mut().for_each(|roles| roles.retain(|held| *held != role()));
+        }
+        "RoleList" => {
+            let roles = data.roles.iter().cloned().collect();
+            return Ok(pb::AuthRoleListResponse { header: None, roles }.encode_to_vec());
+        }
+        _ => return answer_about_users(&mut data.users, method, request),
+    }
+    Ok(Vec::new())
+}
+
+fn answer_about_users(users: &mut Users, method: &str, request: &[u8]) -> Answer {
     let pb::AuthUserGrantRoleRequest { user, role } = match method {
         // These requests all begin with the name of a user.
         "UserGet" | "UserAdd" | "UserDelete" | "UserGrantRole" | "UserRevokeRole" => {
@@ -44,7 +71,7 @@ fn answer(users: &mut Users, method: &str, request: &[u8]) -> Answer {
 struct Cluster {
     server: Arc<Server>,
     member: FakeMember,
-    users: Arc<Mutex<Users>>,
+    data: Arc<Mutex<Data>>,
     epoch: i32,
 }
 
@@ -54,13 +81,13 @@ impl Cluster {
         server.change("etcdclusters", "demo", &json!({"status": {"clusterId": "1", "epoch": 1}}));
         server.put("secrets", secret("given", &[("password", "secret")]));
 
-        let users = Arc::new(Mutex::default());
-        let shared = users.clone();
+        let data = Arc::new(Mutex::<Data>::default());
+        let shared = data.clone();
         let member =
             FakeMember::new(move |method, request| answer(&mut shared.lock().unwrap(), method, request))
                 .await;
 
-        let cluster = Self { server, member, users, epoch: 1 };
+        let cluster = Self { server, member, data, epoch: 1 };
         cluster.declare(declared).await;
         cluster
     }
@@ -73,8 +100,14 @@ impl Cluster {
             "demo",
             &json!({"status": {"accounts": {"unmarkedUsers": null}}}),
         );
-        cluster.users.lock().unwrap().values_mut().for_each(|roles| roles.retain(|role| role == "root"));
+        cluster.data.lock().unwrap().users.values_mut().for_each(|roles| roles.retain(|role| role == "root"));
         cluster
+    }
+
+    /// Leaves only what release 0.9.0 has stored.
+    fn forget_role_marks(&self) {
+        self.server.change("etcdclusters", "demo", &json!({"status": {"accounts": {"unmarkedRoles": null}}}));
+        self.data.lock().unwrap().roles.retain(|role| !role.starts_with("retcd.io/managed/"));
     }
 
     async fn declare(&self, names: &[&str]) {
@@ -84,19 +117,53 @@ impl Cluster {
         self.settle().await;
     }
 
+    async fn declare_roles(&self, names: &[&str]) {
+        let roles = Vec::from_iter(names.iter().map(|name| json!({"name": name})));
+        self.server.change("etcdclusters", "demo", &json!({"spec": {"auth": {"roles": roles}}}));
+        self.settle().await;
+    }
+
+    fn add_role_by_hand(&self, name: &str) {
+        self.data.lock().unwrap().roles.insert(name.to_owned());
+    }
+
+    /// Returns the roles, apart from root and the operator's marks.
+    fn roles(&self) -> Vec<String> {
+        self.backup()
+            .roles
+            .into_iter()
+            .filter(|role| role != "root" && !role.starts_with("retcd.io/"))
+            .collect()
+    }
+
     fn add_by_hand(&self, name: &str) {
-        self.users.lock().unwrap().insert(name.to_owned(), BTreeSet::new());
+        self.data.lock().unwrap().users.insert(name.to_owned(), BTreeSet::new());
     }
 
-    fn backup(&self) -> Users {
-        self.users.lock().unwrap().clone()
+    fn backup(&self) -> Data {
+        self.data.lock().unwrap().clone()
     }
 
-    async fn restore(&mut self, backup: &Users) {
-        self.users.lock().unwrap().clone_from(backup);
+    fn switch_to(&mut self, backup: &Data) {
+        self.data.lock().unwrap().clone_from(backup);
         self.epoch += 1;
         self.server.change("etcdclusters", "demo", &json!({"status": {"epoch": self.epoch}}));
+    }
+
+    async fn restore(&mut self, backup: &Data) {
+        self.switch_to(backup);
         self.settle().await;
+    }
+
+    /// Makes one attempt to apply the accounts, and returns whether the Service may then select the members.
+    async fn admits_clients(&self) -> bool {
+        let client =
+            client::Client::connect(client::Options::new([&self.member.url])).await.expect("a client");
+        let operator = operator(&self.server).await;
+
+        accounts::settle(&operator, &demo(&operator), &client)
+            .await
+            .is_ok_and(|outcome| outcome.admits_clients())
     }
 
     /// Applies the accounts, which must take only one attempt.
@@ -121,12 +188,12 @@ impl Cluster {
     }
 
     fn names(&self) -> Vec<String> {
-        self.backup().into_keys().collect()
+        self.backup().users.into_keys().collect()
     }
 
     async fn report(&self) -> Option<String> {
         let operator = operator(&self.server).await;
-        undeclared_users::problem(&demo(&operator)).map(|problem| problem.message)
+        undeclared::problems(&demo(&operator)).into_iter().next().map(|problem| problem.message)
     }
 }
 
@@ -187,9 +254,102 @@ async fn data_of_an_earlier_release_loses_the_known_users_and_the_others_are_rep
     assert_eq!(cluster.names(), ["app", "forgotten", "manual", "root"]);
     assert!(cluster.report().await.is_some_and(|text| text.contains(r#"["forgotten", "manual"]"#)));
 
-    cluster.users.lock().unwrap().remove("forgotten");
-    cluster.users.lock().unwrap().get_mut("manual").unwrap().remove("retcd.io/unconfirmed");
+    cluster.data.lock().unwrap().users.remove("forgotten");
+    cluster.data.lock().unwrap().users.get_mut("manual").unwrap().remove("retcd.io/unconfirmed");
     cluster.settle().await;
     assert_eq!(cluster.names(), ["app", "manual", "root"]);
     assert_eq!(cluster.report().await, None);
+}
+
+#[tokio::test]
+async fn a_removed_role_stays_removed_after_a_restore() {
+    for (before, after) in [(&["old"][..], &[][..]), (&["app", "old"], &["app"]), (&["a/b", "old"], &["new"])]
+    {
+        let mut cluster = Cluster::new(&[]).await;
+        cluster.declare_roles(before).await;
+        cluster.add_role_by_hand("self-made");
+        let holder = BTreeSet::from(["old", "self-made"].map(str::to_owned));
+        cluster.data.lock().unwrap().users.insert("manual".to_owned(), holder);
+        let backup = cluster.backup();
+
+        cluster.declare_roles(after).await;
+        let declared = cluster.backup();
+        cluster.restore(&backup).await;
+
+        assert_eq!(cluster.roles(), [after, &["self-made"]].concat());
+        assert_eq!((cluster.backup().roles, cluster.backup().users), (declared.roles, declared.users));
+        assert_eq!(cluster.report().await, None);
+    }
+}
+
+#[tokio::test]
+async fn a_role_that_was_created_by_hand_under_a_removed_name_is_kept() {
+    let mut cluster = Cluster::new(&[]).await;
+    cluster.declare_roles(&["old"]).await;
+    cluster.forget_role_marks();
+    cluster.settle().await;
+    cluster.declare_roles(&[]).await;
+
+    cluster.add_role_by_hand("old");
+    cluster.restore(&cluster.backup()).await;
+    assert_eq!(cluster.roles(), ["old"]);
+    assert_eq!(cluster.report().await, None);
+}
+
+#[tokio::test]
+async fn data_of_an_earlier_release_loses_the_known_roles_and_the_others_are_reported() {
+    let mut cluster = Cluster::new(&[]).await;
+    cluster.declare_roles(&["app", "old"]).await;
+    cluster.forget_role_marks();
+    ["forgotten", "manual"].into_iter().for_each(|name| cluster.add_role_by_hand(name));
+    let backup = cluster.backup();
+
+    cluster.settle().await;
+    cluster.declare_roles(&["app"]).await;
+    assert_eq!(cluster.report().await, None);
+
+    cluster.restore(&backup).await;
+    assert_eq!(cluster.roles(), ["app", "forgotten", "manual"]);
+    assert!(cluster.report().await.is_some_and(|text| text.contains(r#"["forgotten", "manual"]"#)));
+
+    cluster
+        .data
+        .lock()
+        .unwrap()
+        .roles
+        .retain(|role| role != "forgotten" && role != "retcd.io/unconfirmed/manual");
+    cluster.settle().await;
+    assert_eq!(cluster.roles(), ["app", "manual"]);
+    assert_eq!(cluster.report().await, None);
+}
+
+#[tokio::test]
+async fn marked_roles_are_only_reported_if_the_operator_has_no_record_of_accounts() {
+    let cluster = Cluster::new(&[]).await;
+    cluster.declare_roles(&["app"]).await;
+    cluster.server.change("etcdclusters", "demo", &json!({"status": {"accounts": null}}));
+
+    cluster.declare_roles(&[]).await;
+    cluster.declare_roles(&["new"]).await;
+    assert_eq!(cluster.roles(), ["app", "new"]);
+    assert!(cluster.report().await.is_some_and(|text| text.contains(r#"["app"]"#)));
+}
+
+#[tokio::test]
+async fn clients_are_admitted_only_after_the_removed_accounts_are_gone_even_if_a_password_is_missing() {
+    let mut cluster = Cluster::new(&["app", "old"]).await;
+    cluster.declare_roles(&["old"]).await;
+    let backup = cluster.backup();
+    cluster.declare(&["app"]).await;
+    cluster.declare_roles(&[]).await;
+
+    cluster.switch_to(&backup);
+    let users = json!([{"name": "app", "passwordSecret": "deleted"}]);
+    let change = json!({"spec": {"auth": {"users": users}}, "status": {"clusterId": null}});
+    cluster.server.change("etcdclusters", "demo", &change);
+    assert!(!cluster.admits_clients().await);
+
+    cluster.server.change("etcdclusters", "demo", &json!({"status": {"clusterId": "2"}}));
+    assert!(cluster.admits_clients().await);
+    assert_eq!((cluster.names(), cluster.roles()), (vec!["app".to_owned(), "root".to_owned()], vec![]));
 }
