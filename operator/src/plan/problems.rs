@@ -373,9 +373,9 @@ fn pod_problem(world: &World, member: &Member) -> Option<Problem> {
         PodFailureKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
         PodFailureKind::RestoreRejected | PodFailureKind::ArchiveEmpty => (
             "RestoreFailed",
-            "correct the URL or the recovery target of the restore. If the error says that the latest changes are \
-                 lost, set `line` and `toRevision` to the values in the error, and set no other recovery target. To \
-                 start an empty cluster when the archive is empty, set spec.restore.ifArchiveHasData",
+            "correct the URL or the recovery target of the restore. If the error offers a timeline and a \
+             revision, accept that state by setting `line` and `toRevision` to them, with no other recovery target. To \
+             start an empty cluster when the archive is empty, set spec.restore.ifArchiveHasData",
         ),
         PodFailureKind::RestoreInterrupted => {
             ("RestoreRetrying", "check the archive's URL, its Secret and the network. The restore is retried")
