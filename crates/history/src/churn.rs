@@ -30,21 +30,21 @@ pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) ->
         return false;
     }
 
-    let is_replaced = !origin.is_bulk
-        && origin.object.as_ref().is_some_and(|object| scope.is_replaceable(&origin.key, object));
+    let is_replaced = !origin.grouping.is_bulk
+        && origin.before.object.as_ref().is_some_and(|object| scope.is_replaceable(&origin.key, object));
     let is_caused_by_churn = is_replaced || is_short_lived(scope, origin);
     is_short_lived(scope, deletion) || (is_caused_by_churn && !may_lose_volume(scope, deletion, origin))
 }
 
 fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
-    let is_transient =
-        (deletion.object.is_some() || !deletion.has_value()) && scope.is_any_of(&deletion.key, &TRANSIENT);
-    let is_released = deletion.is_lock && (deletion.has_expired || !deletion.is_bulk);
-    is_transient || is_released || (deletion.has_expired && !scope.includes_expired)
+    let is_transient = (deletion.before.object.is_some() || !deletion.has_value())
+        && scope.is_any_of(&deletion.key, &TRANSIENT);
+    let is_released = deletion.before.is_lock && (deletion.request.has_expired || !deletion.grouping.is_bulk);
+    is_transient || is_released || (deletion.request.has_expired && !scope.includes_expired)
 }
 
 fn may_lose_volume(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {
-    let mut controllers = origin.object.iter().flat_map(|object| &object.owners);
+    let mut controllers = origin.before.object.iter().flat_map(|object| &object.owners);
     scope.is_any_of(&deletion.key, &["persistentvolumeclaims"])
         && !controllers.any(|owner| STATELESS_CONTROLLERS.contains(&&*owner.kind))
 }

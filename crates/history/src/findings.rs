@@ -118,8 +118,8 @@ impl Findings {
         let undone = self.incidents.extract_if(.., |incident| incident.is_undone);
         self.present_again = HashSet::<_>::from_iter(undone.flat_map(|incident| incident.keys)).len();
 
-        let matching = self.deletions.all.iter().filter(|deletion| deletion.matches_query);
-        self.churn = matching.filter(|deletion| deletion.is_churn).count();
+        let matching = self.deletions.all.iter().filter(|deletion| deletion.request.matches_query);
+        self.churn = matching.filter(|deletion| deletion.grouping.is_churn).count();
         self.coverage.rows = self.rows(query).count() as u64;
     }
 

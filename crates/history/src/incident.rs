@@ -132,7 +132,7 @@ impl Deletions {
     pub(crate) fn incidents(&self, journal: &Journal) -> Vec<Incident> {
         let edits = LastEdits::new(journal, &self.scope);
         let mut runs = Vec::from_iter(self.runs().into_iter().rev().filter(|run| run.matches_query));
-        runs.sort_by_key(|run| Reverse(run.first.requested_at.unwrap_or(run.first.sequence())));
+        runs.sort_by_key(|run| Reverse(run.first.wal.requested_at.unwrap_or(run.first.sequence())));
         let mut incidents = Vec::from_iter(runs.iter().map(|run| self.incident(run, journal, &edits)));
 
         if incidents.iter().any(|incident| incident.wal_entries.is_some()) {
@@ -153,7 +153,7 @@ impl Deletions {
     }
 
     fn runs(&self) -> Vec<Run<'_>> {
-        let mut listed: Vec<_> = self.all.iter().filter(|deletion| !deletion.is_churn).collect();
+        let mut listed: Vec<_> = self.all.iter().filter(|deletion| !deletion.grouping.is_churn).collect();
         let mut by_origin = HashMap::<_, Vec<&Deletion>>::new();
         for deletion in &listed {
             let origin = self.origin(deletion);
@@ -163,7 +163,11 @@ impl Deletions {
         // The runs must be created in the order of their origins, even of those that are not listed.
         listed.sort_by_key(|deletion| {
             let origin = self.origin(deletion);
-            if origin.is_churn { origin.sequence() } else { origin.sequence().max(deletion.sequence()) }
+            if origin.grouping.is_churn {
+                origin.sequence()
+            } else {
+                origin.sequence().max(deletion.sequence())
+            }
         });
 
         let mut runs: Vec<Run<'_>> = Vec::new();
@@ -193,7 +197,7 @@ impl Deletions {
         together: &[&Deletion],
     ) -> usize {
         let origin = self.origin(together[0]);
-        let matches_query = together.iter().any(|deletion| deletion.matches_query);
+        let matches_query = together.iter().any(|deletion| deletion.request.matches_query);
         let mut bounds = Revisions::ALL;
 
         if let Some(number) = last {
@@ -202,8 +206,9 @@ impl Deletions {
             if is_new && run.matches_query == matches_query && self.continues(run, origin) {
                 return number;
             }
-            run.bounds.last = origin.began - 1;
-            bounds.first = run.members.iter().map(|member| self.origin(member).began + 1).fold(1, i64::max);
+            run.bounds.last = origin.began.number() - 1;
+            bounds.first =
+                run.members.iter().map(|member| self.origin(member).began.number() + 1).fold(1, i64::max);
         }
 
         runs.push(Run { first: origin, members: Vec::new(), keys: BTreeSet::new(), matches_query, bounds });
@@ -216,34 +221,47 @@ impl Deletions {
         let [cluster, next_cluster] =
             [first, next].map(|deletion| Some(self.scope.roots.locate(&deletion.key)?.cluster_root()));
 
+        let users = first.request.user.as_ref().zip(next.request.user.as_ref());
         let is_alike = cluster == next_cluster
-            && first.is_bulk == next.is_bulk
-            && first.user.as_ref().zip(next.user.as_ref()).is_none_or(|(one, other)| one == other);
-        let is_uninterrupted = next.last_separator < first.began && is_close(last.began, last.when, next);
+            && first.grouping.is_bulk == next.grouping.is_bulk
+            && users.is_none_or(|(one, other)| one == other);
+        let is_uninterrupted = next.grouping.last_separator < first.began.number()
+            && is_close(last.began.number(), last.request.when, next);
         // With --wait, Helm deletes its records long after the objects.
-        let ends_uninstall = next.uninstall_began.is_some()
-            && run.members.iter().any(|member| member.uninstall_began == next.uninstall_began);
+        let ends_uninstall = next.grouping.uninstall_began.is_some()
+            && run
+                .members
+                .iter()
+                .any(|member| member.grouping.uninstall_began == next.grouping.uninstall_began);
         is_alike && first.is_dated() && next.is_dated() && (is_uninterrupted || ends_uninstall)
     }
 
     fn revisions_of(&self, run: &Run<'_>, journal: &Journal) -> Revisions {
         let Run { first, members, bounds, .. } = run;
         if first.is_unverified() {
-            let origins = members.iter().map(|member| self.origin(member).began);
-            return Revisions { first: first.began, last: origins.fold(first.began, i64::max) };
+            let origins = members.iter().map(|member| self.origin(member).began.number());
+            return Revisions {
+                first: first.began.number(),
+                last: origins.fold(first.began.number(), i64::max),
+            };
         }
 
         // The last update of an encrypted Namespace or CRD is probably the request to delete it.
         let requests = members
             .iter()
-            .filter(|member| !member.is_bulk && self.scope.is_container(&member.key))
+            .filter(|member| !member.grouping.is_bulk && self.scope.is_container(&member.key))
             .filter_map(|member| {
-                member.updates.iter().map(|(revision, _)| *revision).rfind(|revision| *revision < first.began)
+                member
+                    .before
+                    .updates
+                    .iter()
+                    .map(|(revision, _)| *revision)
+                    .rfind(|revision| *revision < first.began.number())
             });
-        let ends = members.iter().map(|member| member.ended.unwrap_or(member.began));
+        let ends = members.iter().map(|member| member.ended.unwrap_or(member.began).number());
         let mut revisions = Revisions {
-            first: requests.fold(first.began, i64::min).max(bounds.first),
-            last: ends.fold(first.began, i64::max).min(bounds.last),
+            first: requests.fold(first.began.number(), i64::min).max(bounds.first),
+            last: ends.fold(first.began.number(), i64::max).min(bounds.last),
         };
         for gap in journal.gaps() {
             if gap.overlaps(revisions) {
@@ -259,10 +277,11 @@ impl Deletions {
             None
         } else if first.lacks_beginning() {
             (!first.is_open() || self.scope.is_container(&first.key)).then_some(journal.start.revision)
-        } else if first.is_bulk || self.scope.selection.0.iter().all(is_found) {
+        } else if first.grouping.is_bulk || self.scope.selection.0.iter().all(is_found) {
             None
         } else {
             first
+                .grouping
                 .last_unknown
                 .filter(|unknown| is_close(*unknown, When::at(journal.times.get(unknown).copied()), first))
         }
@@ -274,23 +293,27 @@ impl Deletions {
 
         let now = |key: &Bytes| journal.end.keys.get(key).filter(|version| !version.is_terminating());
         let is_missing = |key: &Bytes| now(key).is_none();
-        let is_lasting =
-            |one: &Deletion| one.is_bulk || !self.scope.is_any_of(&self.origin(one).key, &["pods", "jobs"]);
+        let is_lasting = |one: &Deletion| {
+            one.grouping.is_bulk || !self.scope.is_any_of(&self.origin(one).key, &["pods", "jobs"])
+        };
         let is_back = |one: &&Deletion| now(&one.key).is_some_and(|now| one.is_undone_by(now));
         let open = members.iter().filter(|one| one.is_open() && !self.scope.is_any_of(&one.key, &["pods"]));
         let terminating = Vec::from_iter(open.map(|one| one.key.clone()));
 
-        let uninstalls = BTreeSet::from_iter(members.iter().filter_map(|member| member.uninstall_began));
+        let uninstalls =
+            BTreeSet::from_iter(members.iter().filter_map(|member| member.grouping.uninstall_began));
         let kept_records = uninstalls.into_iter().filter_map(|mark| kept_helm_record(journal, mark));
         let unverified = members.iter().filter(|member| member.is_unverified());
         Incident {
             revisions,
-            wal_entries: unverified.map(|member| Revisions::only(member.began)).reduce(Revisions::spanning),
+            wal_entries: unverified
+                .map(|member| Revisions::only(member.began.number()))
+                .reduce(Revisions::spanning),
             area: first.area().clone(),
-            origins: members.iter().map(|member| member.origin).collect(),
+            origins: members.iter().map(|member| member.grouping.origin).collect(),
             selection: self.narrowed_within(run, revisions),
-            when: first.when,
-            approximate_time: approximate_time(first).filter(|_| !first.when.is_known()),
+            when: first.request.when,
+            approximate_time: approximate_time(first).filter(|_| !first.request.when.is_known()),
             overwrites: kept_records.chain(edits.around(first.area(), revisions, run.bounds.first)).collect(),
             keys: keys.clone(),
             missing: keys.iter().filter(|key| is_missing(key)).count(),
@@ -307,13 +330,13 @@ impl Deletions {
 }
 
 fn approximate_time(deletion: &Deletion) -> Option<Moment> {
-    deletion.approximate_time.or_else(|| {
+    deletion.request.approximate_time.or_else(|| {
         let last = deletion.last_value().ok()?.or_else(|| deletion.value(Revisions::ALL).ok())?;
-        deletion.object.as_ref().and(clock::deletion_time(&last))
+        deletion.before.object.as_ref().and(clock::deletion_time(&last))
     })
 }
 
 fn is_close(revision: i64, when: When, next: &Deletion) -> bool {
-    next.began - revision <= MAX_PAUSE_REVISIONS
-        && next.when.earliest.0.saturating_sub(when.latest.0) <= MAX_PAUSE_MILLIS
+    next.began.number() - revision <= MAX_PAUSE_REVISIONS
+        && next.request.when.earliest.0.saturating_sub(when.latest.0) <= MAX_PAUSE_MILLIS
 }

@@ -53,7 +53,7 @@ mod wal_search;
 pub use archive::{Archive, States};
 pub use churn::is_lock;
 pub use database::{Database, Keys, require_space};
-pub use deletion::{Deletion, Deletions};
+pub use deletion::{Before, Deletion, Deletions, Grouping, Position, Sequence, WalEvidence};
 pub use findings::{Coverage, Findings, Suggestion};
 pub use incident::{Incident, UNDER_WAY, under_way_warning};
 pub use journal::Journal;

@@ -60,15 +60,16 @@ impl Edits {
 /// Returns for each deletion the first edit of its key that leads up to it. Other deletions and edits bridge a pause,
 /// because a client may mark all its records before it deletes the first.
 pub fn find_marks(deletions: &[&Deletion]) -> Vec<Option<i64>> {
-    let steps = deletions.iter().flat_map(|deletion| [Some(deletion.began), deletion.edits.last()]);
+    let steps =
+        deletions.iter().flat_map(|deletion| [Some(deletion.began.number()), deletion.before.edits.last()]);
     let mut steps = Vec::from_iter(steps.flatten());
     steps.sort_unstable();
     let runs = steps.chunk_by(|step, next| next - step <= MAX_PAUSE_REVISIONS);
     let starts = Vec::from_iter(runs.map(|run| run[0]));
 
     let mark = |deletion: &&Deletion| {
-        let start = starts[starts.partition_point(|start| *start <= deletion.began) - 1];
-        deletion.edits.unusual_from(start - MAX_PAUSE_REVISIONS)
+        let start = starts[starts.partition_point(|start| *start <= deletion.began.number()) - 1];
+        deletion.before.edits.unusual_from(start - MAX_PAUSE_REVISIONS)
     };
     deletions.iter().map(mark).collect()
 }

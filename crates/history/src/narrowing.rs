@@ -14,10 +14,11 @@ pub(crate) type Counts = HashMap<Selector, usize>;
 impl Deletions {
     /// An undo of `revisions` reaches the incidents in them. In a gap, those include what a WAL has dated.
     pub(crate) fn narrowed_within(&self, run: &Run<'_>, revisions: Revisions) -> Selection {
-        let start = self.all.partition_point(|deletion| deletion.sequence().0 < revisions.first);
+        let start = self.all.partition_point(|deletion| deletion.sequence().revision < revisions.first);
         let meanwhile =
-            self.all[start..].iter().take_while(|deletion| deletion.sequence().0 <= revisions.last);
-        let others = meanwhile.filter(|deletion| !deletion.is_churn && !run.keys.contains(&deletion.key));
+            self.all[start..].iter().take_while(|deletion| deletion.sequence().revision <= revisions.last);
+        let others =
+            meanwhile.filter(|deletion| !deletion.grouping.is_churn && !run.keys.contains(&deletion.key));
         let is_reached = |other: &Deletion| other.is_unverified() || self.is_chosen(other, revisions);
         if !others.clone().any(is_reached) {
             return self.scope.selection.clone();

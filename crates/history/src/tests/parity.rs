@@ -128,7 +128,7 @@ proptest! {
     fn a_wal_gives_the_incidents_and_the_churn_of_the_exact_history(steps in steps(40)) {
         let [exact, from_wal] = search_both(&steps, &[]);
 
-        let is_listed = |deletion: &Deletion| !deletion.is_churn;
+        let is_listed = |deletion: &Deletion| !deletion.grouping.is_churn;
         prop_assert_eq!(deleted_values(&from_wal, is_listed), deleted_values(&exact, is_listed));
         prop_assert_eq!(incidents(&from_wal), incidents(&exact));
         prop_assert_eq!((from_wal.churn, from_wal.present_again), (exact.churn, exact.present_again));

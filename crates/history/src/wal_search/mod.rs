@@ -23,7 +23,7 @@ use crate::churn::is_churn;
 use crate::database::RESERVE_BYTES;
 use crate::deletion::find_deletions;
 use crate::spool::Spool;
-use crate::{Deletion, Error, Findings, Journal, Purpose, Query, Revisions, Snapshot};
+use crate::{Deletion, Error, Findings, Journal, Position, Purpose, Query, Revisions, Snapshot};
 
 impl Findings {
     /// The journal must end with the snapshot `current`. Temporary files are in `scratch`.
@@ -39,7 +39,8 @@ impl Findings {
         let scope = &self.deletions.scope.clone();
         let end = current.backend.consistent_position();
 
-        let in_gaps = self.deletions.all.iter().filter(|deletion| deletion.is_in_gap && !deletion.is_churn);
+        let in_gaps =
+            self.deletions.all.iter().filter(|deletion| deletion.is_in_gap && !deletion.grouping.is_churn);
         let older = BTreeSet::from_iter(in_gaps.map(|deletion| deletion.key.clone()));
         let mut attempts = Attempts::new(scope, older.clone());
         let (last_index, mut problems) = entries::read(dir, end, progress, |at, request| {
@@ -85,7 +86,8 @@ impl Findings {
         let journal = Journal::of(replay.run(effective, Purpose::Restore).await?);
         let mut from_wal = find_deletions(&journal, scope, &Query::of(query.selection.clone(), None))?;
         for deletion in &mut from_wal {
-            deletion.expected_revision = attempts.expected_revision(&deletion.key, deletion.began);
+            deletion.wal.expected_revision =
+                attempts.expected_revision(&deletion.key, deletion.began.number());
         }
         self.merge(from_wal, &bounds, bounds.lowest_at(last_read + 1));
         self.find_incidents(query);
@@ -112,38 +114,40 @@ impl Findings {
         let mut merged = Vec::new();
         for (key, (mut known, mut found)) in by_key {
             if let Some(request) = found.pop_if(|last| last.is_open())
-                && let Some(open) = known.iter_mut().rfind(|one| one.identity == request.identity)
+                && let Some(open) =
+                    known.iter_mut().rfind(|one| one.before.identity == request.before.identity)
                 && !open.is_dated()
-                && let Some(unknown) = bounds.unknown_at(request.began)
+                && let Some(unknown) = bounds.unknown_at(request.began.number())
             {
-                open.requested_at = Some(request.unverified(None, unknown.last).sequence());
+                open.wal.requested_at = Some(request.unverified(None, unknown.last).sequence());
             }
 
             // A key that is older than a request has survived it.
             let now = self.journal.end.keys.get(&key);
-            let has_removed = |end| now.is_none_or(|now| now.create_revision >= bounds.lowest_at(end));
+            let has_removed =
+                |end: Position| now.is_none_or(|now| now.create_revision >= bounds.lowest_at(end.number()));
             found.retain(|deletion| deletion.ended.is_some_and(has_removed));
 
             // Both sources have the key's last deletions, so they are paired from the newest.
             let mut undated = Vec::from_iter(known.extract_if(.., |one| !one.is_dated()));
-            let read = known.iter().filter(|one| one.ended.is_some_and(|end| end < first_unread));
-            let mut exact = Vec::from_iter(read.map(|one| (one.began, one.identity)));
+            let read = known.iter().filter(|one| one.ended.is_some_and(|end| end.number() < first_unread));
+            let mut exact = Vec::from_iter(read.map(|one| (one.began.number(), one.before.identity)));
             for deletion in found.into_iter().rev() {
-                let unknown = bounds.unknown_at(deletion.began);
+                let unknown = bounds.unknown_at(deletion.began.number());
                 let twin = exact.pop_if(|(began, identity)| {
                     unknown.is_none_or(|unknown| unknown.last < *began)
-                        && (deletion.identity == *identity || !deletion.has_value())
+                        && (deletion.before.identity == *identity || !deletion.has_value())
                 });
                 let (None, Some(unknown)) = (twin, unknown) else { continue };
 
                 // A doubted value needs --allow-unverified, which only an undo of its revisions checks.
                 let is_trusted = self.journal.doubt_about(unknown).is_none();
                 let position = undated.iter().rposition(|one| {
-                    is_trusted && unknown.contains(one.began) && self.may_replace(one, &deletion)
+                    is_trusted && unknown.contains(one.began.number()) && self.may_replace(one, &deletion)
                 });
                 let mut added = deletion.unverified(position.map(|at| undated.remove(at)), unknown.last);
                 let back = now.filter(|now| added.is_undone_by(now));
-                added.undone = back.map(|now| now.create_revision).or(added.undone);
+                added.undone = back.map(|now| Position::Revision(now.create_revision)).or(added.undone);
                 known.push(added);
             }
             merged.extend(known.into_iter().chain(undated));
@@ -154,11 +158,11 @@ impl Findings {
     /// Returns whether the WAL's deletion may take the place of one that the journal could not date.
     fn may_replace(&self, undated: &Deletion, found: &Deletion) -> bool {
         // Without a UID, a put may have created a copy unseen. The original must not become churn with it.
-        let would_hide = !undated.is_churn && is_churn(&self.deletions.scope, found, found);
+        let would_hide = !undated.grouping.is_churn && is_churn(&self.deletions.scope, found, found);
         let is_same = match undated.uid().zip(found.uid()) {
             Some((old, new)) => old == new,
-            None => !found.is_created_in_wal && !would_hide,
+            None => !found.before.is_created_in_wal && !would_hide,
         };
-        is_same && undated.ended.is_some() && undated.requested_at.is_none()
+        is_same && undated.ended.is_some() && undated.wal.requested_at.is_none()
     }
 }

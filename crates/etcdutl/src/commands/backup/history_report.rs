@@ -255,7 +255,7 @@ impl Report<'_> {
     /// Begins the JSON record of the missing keys that only the WAL shows, if it adds anything.
     pub fn wal_record(&self) -> Option<Object> {
         let Findings { deletions, incidents, journal, wal_problems, .. } = self.findings;
-        let listed = deletions.all.iter().filter(|one| one.is_unverified() && !one.is_churn);
+        let listed = deletions.all.iter().filter(|one| one.is_unverified() && !one.grouping.is_churn);
         let last = BTreeMap::from_iter(listed.map(|one| (&one.key, one.has_value())));
         let keys = |wanted: bool| {
             let missing =

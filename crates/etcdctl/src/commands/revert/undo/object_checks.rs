@@ -20,7 +20,9 @@ pub fn check_written<'a>(
     afterwards: &Keys,
     plan: &mut Plan,
 ) {
-    let Some((object, before)) = choice.locate(chosen).zip(chosen.deletion.object.as_ref()) else { return };
+    let Some((object, before)) = choice.locate(chosen).zip(chosen.deletion.before.object.as_ref()) else {
+        return;
+    };
     let scope = choice.scope;
     let key = escaped(&value.key);
     let is_created = !now.contains_key(&value.key);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
-use history::{Deletion, Deletions, Keys, Revisions, Scope, escaped, find_marks};
+use history::{Deletion, Deletions, Keys, Position, Revisions, Scope, escaped, find_marks};
 use kubeobject::{Location, Owner, without_deletion_marks};
 use prefix_quota::is_rule_key;
 
@@ -73,11 +73,12 @@ impl<'a> Choice<'a> {
             open_outside: Vec::new(),
             keys_by_uid,
         };
-        let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
+        let is_chosen =
+            |deletion: &&Deletion| !deletion.grouping.is_churn && deletions.is_chosen(deletion, revisions);
         for mut of_key in by_key.into_values() {
             of_key.sort_by_key(|deletion| deletion.end());
             let Some(first) = of_key.iter().copied().find(is_chosen) else {
-                match of_key.into_iter().rfind(|deletion| !deletion.is_churn) {
+                match of_key.into_iter().rfind(|deletion| !deletion.grouping.is_churn) {
                     Some(deletion) if deletion.is_undone() => choice.account.present += 1,
                     Some(deletion) => {
                         choice.account.outside.push(deletion.key.clone());
@@ -99,15 +100,17 @@ impl<'a> Choice<'a> {
             let mut later = of_key.iter().filter(|other| other.end() > deletion.end());
 
             // Removing the copy of a whole namespace is no decision against its original objects.
-            let is_deliberate =
-                |other: &Deletion| !other.is_churn && !scope.is_container(&deletions.origin(other).key);
+            let is_deliberate = |other: &Deletion| {
+                !other.grouping.is_churn && !scope.is_container(&deletions.origin(other).key)
+            };
             let is_against = |other: &Deletion| is_same(other, deletion) || is_deliberate(other);
-            let is_rival = |other: &&Deletion| is_chosen(other) && other.identity != deletion.identity;
+            let is_rival =
+                |other: &&Deletion| is_chosen(other) && other.before.identity != deletion.before.identity;
             choice.keys.push(Chosen {
                 deletion,
                 is_deleted_again: later.clone().any(|other| !is_chosen(other) && is_against(other)),
-                may_be_wrong: later.any(|other| !other.is_churn) || earlier.clone().any(is_rival),
-                has_earlier: earlier.any(|other| !other.is_churn),
+                may_be_wrong: later.any(|other| !other.grouping.is_churn) || earlier.clone().any(is_rival),
+                has_earlier: earlier.any(|other| !other.grouping.is_churn),
                 value: deletion.value(revisions)?,
                 last_value: deletion.last_value()?,
             });
@@ -142,7 +145,7 @@ impl<'a> Choice<'a> {
     }
 
     pub fn locate(&self, chosen: &Chosen<'a>) -> Option<Location<'a>> {
-        chosen.deletion.object.as_ref().and(self.scope.roots.locate(&chosen.deletion.key))
+        chosen.deletion.before.object.as_ref().and(self.scope.roots.locate(&chosen.deletion.key))
     }
 
     pub fn plan(&self, now: &Keys, leases: &BTreeSet<i64>) -> Plan {
@@ -204,10 +207,14 @@ impl<'a> Choice<'a> {
 
     /// Describes the value from before `mark`, or else the deleted value of a key that was created again.
     fn alternative(&self, chosen: &Chosen<'a>, mark: Option<i64>, afterwards: &Keys) -> Alternative {
-        let Deletion { key, began, ended, uninstall_began, .. } = chosen.deletion;
-        let first = mark.or(*uninstall_began).unwrap_or(*began);
-        let revisions =
-            (!chosen.deletion.is_unverified()).then(|| Revisions { first, last: ended.unwrap_or(*began) });
+        let Deletion { key, began, ended, grouping, .. } = chosen.deletion;
+        let revisions = match *began {
+            Position::Revision(revision) => Some(Revisions {
+                first: mark.or(grouping.uninstall_began).unwrap_or(revision),
+                last: ended.unwrap_or(*began).number(),
+            }),
+            Position::WalIndex(_) => None,
+        };
 
         // A key that was created again may have been repaired, so no command is suggested that replaces it.
         let is_safe = mark.is_some() && self.why_orphaned(chosen, afterwards).is_none();
@@ -248,7 +255,7 @@ impl<'a> Choice<'a> {
             return Err(Skip::TerminatingPod);
         }
 
-        let before = chosen.deletion.object.as_ref().filter(|object| !object.is_terminating);
+        let before = chosen.deletion.before.object.as_ref().filter(|object| !object.is_terminating);
         let value =
             match without_deletion_marks(&terminating.value, before.map_or(&[], |object| &object.finalizers))
             {
@@ -317,13 +324,13 @@ impl<'a> Choice<'a> {
 }
 
 fn is_same(other: &Deletion, one: &Deletion) -> bool {
-    one.object.as_ref().is_none_or(|object| !object.is_encrypted) && other.uid() == one.uid()
+    one.before.object.as_ref().is_none_or(|object| !object.is_encrypted) && other.uid() == one.uid()
 }
 
 fn note_value_from_before_gap(Chosen { deletion, value, .. }: &Chosen<'_>, plan: &mut Plan) {
     plan.doubts.add("gap", if deletion.is_unverified() { FROM_SNAPSHOT } else { super::GAP_WARNING });
 
-    let outdated = match deletion.expected_revision {
+    let outdated = match deletion.wal.expected_revision {
         Some(expected) if expected == value.mod_revision => return,
         Some(expected) if expected > value.mod_revision => {
             plan.doubts.add("outdated", format!(
@@ -347,11 +354,11 @@ fn note_other_deletions(chosen @ Chosen { deletion, .. }: &Chosen<'_>, undo: &Un
     notes.add("repeated", format!(
         "{} was deleted more than once. Only its value from before {} is considered. `{}` shows the others.",
         escaped(&deletion.key),
-        Revisions::only(deletion.began).in_words(),
+        Revisions::only(deletion.began.number()).in_words(),
         undo.history_of(&[&deletion.key], None)
     ));
 }
 
 fn owners<'a>(chosen: &Chosen<'a>) -> &'a [Owner] {
-    chosen.deletion.object.as_ref().map_or(&[], |object| &object.owners)
+    chosen.deletion.before.object.as_ref().map_or(&[], |object| &object.owners)
 }

@@ -72,7 +72,7 @@ impl Restoration {
             return Err(live::compacted_meanwhile());
         }
 
-        let explained = BTreeSet::from_iter(all.iter().map(|deletion| deletion.began));
+        let explained = BTreeSet::from_iter(all.iter().map(|deletion| deletion.began.number()));
         let may_have_puts = (revisions.first..revisions.last).any(|revision| !explained.contains(&revision));
         let doubts = Vec::from_iter(may_have_puts.then(|| {
             format!(
@@ -148,12 +148,14 @@ impl Restoration {
     }
 
     fn why_nothing_is_chosen(&self) -> String {
-        let is_effect = |deletion: &&Deletion| !deletion.is_churn && self.revisions.contains(deletion.began);
+        let is_effect = |deletion: &&Deletion| {
+            !deletion.grouping.is_churn && self.revisions.contains(deletion.began.number())
+        };
         match self.deletions.all.iter().find(is_effect).map(|effect| self.deletions.origin(effect)) {
             Some(origin) if !origin.lacks_beginning() => {
                 format!(
                     "These deletions were caused by revision {}. Include it in --revisions.",
-                    origin.began
+                    origin.began.number()
                 )
             }
             _ => {
@@ -186,7 +188,9 @@ impl Restoration {
         }
 
         let locks = all.iter().filter(|deletion| {
-            deletion.is_lock && deletion.is_churn && self.deletions.is_chosen(deletion, self.revisions)
+            deletion.before.is_lock
+                && deletion.grouping.is_churn
+                && self.deletions.is_chosen(deletion, self.revisions)
         });
         for kind in scope.describe(BTreeSet::from_iter(locks.map(|lock| &lock.key))) {
             plan.warnings
@@ -211,14 +215,14 @@ async fn check_revisions(
     }
 
     let exact = choice.keys.iter().filter(|chosen| !chosen.deletion.is_unverified());
-    let last = exact.clone().map(|chosen| chosen.deletion.began).fold(revisions.last, i64::max);
+    let last = exact.clone().map(|chosen| chosen.deletion.began.number()).fold(revisions.last, i64::max);
     let allows_unverified = choice.undo.sources.replay.allows_unverified;
     journal.require_usable(revisions, allows_unverified)?;
     journal.require_verified(Revisions { last, ..revisions }, allows_unverified)?;
 
     let old =
         exact.filter(|chosen| !Deletion::is_beginning_hidden(choice.scope, &chosen.value)).map(|chosen| {
-            let began = chosen.deletion.uninstall_began.unwrap_or(chosen.deletion.began);
+            let began = chosen.deletion.grouping.uninstall_began.unwrap_or(chosen.deletion.began.number());
             (&chosen.value, chosen.value.mod_revision.max(began - 1))
         });
     choice.undo.cluster.require_same_history(findings, &Vec::from_iter(old)).await?;
