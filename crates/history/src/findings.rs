@@ -127,9 +127,7 @@ impl Findings {
     pub fn rows(&self, query: &Query) -> impl DoubleEndedIterator<Item = Row<'_>> {
         let exact = self.journal.entries.iter().filter(move |entry| entry.matches(query));
         self.wal_entries.iter().chain(exact).filter_map(move |entry| {
-            let selected = entry.edits.iter().filter(|edit| self.deletions.scope.selects(&edit.key));
-            let edits: Vec<_> =
-                selected.filter(|edit| !query.deletes_only || edit.action.is_deletion()).collect();
+            let edits = Vec::from_iter(entry.listed_edits(query, &self.deletions.scope));
             (!edits.is_empty()).then(|| Row::new(entry, edits))
         })
     }
@@ -181,7 +179,7 @@ impl Findings {
         let has_beginning = wanted.first > 1 || query.since.is_some();
         let start = journal.required_start.filter(|start| !has_beginning && *start <= wanted.last);
 
-        let gaps = journal.entries.iter().filter(|entry| entry.cause == Cause::Gap && entry.matches(query));
+        let gaps = journal.entries.iter().filter(|entry| entry.cause == Cause::Gap && entry.may_match(query));
         let text = "are missing from the sources, so at most their combined effect is shown";
         let gaps = gaps.map(|gap| (gap.revisions, text.to_owned()));
         let doubts = journal.doubts.iter().filter(|(revisions, _)| revisions.overlaps(wanted));
@@ -226,18 +224,21 @@ impl Findings {
                 .push(format!("the sources end at revision {}, before the end of the period", known.last));
         }
 
-        if query.has_times() && self.rows(query).any(|row| !row.when.is_known()) {
+        if self.rows(query).any(|row| !row.when.is_known() && !query.includes(row.when)) {
             problems.push(
                 "only a backup archive records times, so some changes are listed regardless of their time"
                     .to_owned(),
             );
         }
+        let anonymous =
+            journal.entries.iter().filter(|entry| entry.needs_request(query, &self.deletions.scope));
         if query.user.is_some()
-            && journal.entries.iter().any(|entry| !entry.has_request && entry.matches(query))
+            && let count @ 1.. = anonymous.count()
         {
-            problems.push(
-                "a snapshot records no users, so some changes are listed regardless of their user".to_owned(),
-            );
+            problems.push(format!(
+                "no source has the user of {}, which --by-user leaves out. Search without that flag to see them",
+                gotext::counted(count, "revision")
+            ));
         }
         problems
     }

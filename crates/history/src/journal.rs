@@ -180,9 +180,11 @@ impl Journal {
     /// Gives the entries without a time the nearest known times as bounds.
     pub(crate) fn estimate_times(&mut self) {
         for entry in self.entries.iter_mut().filter(|entry| !entry.when.is_known()) {
+            if let Some((_, &earliest)) = self.times.range(..entry.revisions.first).next_back() {
+                entry.when.earliest = earliest;
+            }
             if let Some((_, &latest)) = self.times.range(entry.revisions.last..).next() {
-                let earlier = self.times.range(..entry.revisions.first).next_back();
-                entry.when = When { earliest: earlier.map(|(_, time)| *time).unwrap_or_default(), latest };
+                entry.when.latest = latest;
             }
         }
     }

@@ -13,6 +13,7 @@
 //!
 //! Invariants:
 //! - Each revision is reported at most once, in ascending order.
+//! - Users and times filter the joined journal, never a single source.
 //! - Whatever could not be read or verified is named in [`Coverage::problems`].
 //! - No undo is suggested from a replay that is not verified.
 //! - A Raft index never takes the place of a revision unnoticed: see [`Revisions::at_wal_index`].

@@ -52,6 +52,12 @@ impl Query {
             && self.until.is_none_or(|until| when.earliest <= until)
     }
 
+    /// Returns whether all of `when` is between `since` and `until`.
+    pub(crate) fn includes(&self, when: When) -> bool {
+        self.since.is_none_or(|since| since <= when.earliest)
+            && self.until.is_none_or(|until| when.latest <= until)
+    }
+
     /// Returns whether an interval begins after the period.
     pub(crate) fn ends_before(&self, (revisions, when): (Revisions, When)) -> bool {
         self.revisions.is_some_and(|wanted| wanted.last < revisions.first)

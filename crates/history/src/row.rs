@@ -49,8 +49,9 @@ pub enum Cause {
 /// The period in which a change was applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct When {
-    /// 1970 if the time is unknown.
+    /// 1970 if there is no lower bound.
     pub earliest: Moment,
+    /// The highest moment if there is no upper bound.
     pub latest: Moment,
 }
 
@@ -158,7 +159,7 @@ impl When {
     }
 
     pub fn is_known(self) -> bool {
-        self.earliest > Moment::default()
+        Self::UNKNOWN.earliest < self.earliest && self.latest < Self::UNKNOWN.latest
     }
 }
 

@@ -15,8 +15,8 @@ use crate::deletion::find_deletions;
 use crate::segment::{Reader, Segment, Source};
 use crate::spool::Spool;
 use crate::{
-    Archive, Cause, Coverage, Deletions, Error, Findings, Incident, Journal, Purpose, Query, Row, Scope,
-    Snapshot, Suggestion, wal_replay,
+    Archive, Cause, Coverage, Deletions, Error, Findings, Incident, Journal, Purpose, Query, Revisions, Row,
+    Scope, Snapshot, Suggestion, wal_replay,
 };
 
 /// Receives the progress of a search, and then its rows.
@@ -281,13 +281,7 @@ impl<'a> Search<'a, '_> {
 
         let Reader { query, purpose, .. } = self.reader;
         let adds_times = matches!(part, Part::Replay(..) | Part::Download { .. });
-        let mut inferred = self.journal.entries.iter().filter(|entry| {
-            !entry.has_request && entry.revisions.last <= part.last_revision() && entry.matches(query)
-        });
-        let is_restoring = purpose == Purpose::Restore && query.revisions.is_some();
-        if adds_times
-            && inferred.any(|entry| query.user.is_some() || (is_restoring && entry.cause == Cause::Lease))
-        {
+        if self.adds_wanted_requests(part) {
             return true;
         }
 
@@ -298,6 +292,23 @@ impl<'a> Search<'a, '_> {
 
         let is_file = |part: &Part<'_>| matches!(part, Part::Snapshot(_) | Part::Wal { .. });
         is_file(part) || self.queue.iter().any(is_file) || (adds_times && !self.has_replayed)
+    }
+
+    /// Returns whether the part may have the user of a row, or show that a seeming expiry was a deletion.
+    fn adds_wanted_requests(&self, part: &Part<'_>) -> bool {
+        let replayed = match part {
+            Part::Replay(archive, number) => archive.interval(*number).0,
+            Part::Download { .. } => Revisions { first: 1, last: part.last_revision() },
+            _ => return false,
+        };
+
+        let Reader { query, scope, purpose, .. } = &self.reader;
+        let is_restoring = *purpose == Purpose::Restore && query.revisions.is_some();
+        let mut entries = self.journal.entries.iter().filter(|entry| replayed.overlaps(entry.revisions));
+        entries.any(|entry| {
+            (purpose.is_listing() || (is_restoring && entry.cause == Cause::Lease))
+                && entry.needs_request(query, scope)
+        })
     }
 
     async fn read(&mut self, part: Part<'a>) -> Result<Option<Segment>, Error> {

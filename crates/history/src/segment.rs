@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kubeobject::Lifecycle;
 use mvcc::{EventKind, RevisionEvents};
 use prost::Message as _;
+use proto::etcdserverpb::InternalRaftRequest;
 use proto::mvccpb::KeyValue;
 use scratch::Space;
 use types::{LeaseId, RecordKey, Revision, varint};
@@ -208,9 +209,39 @@ impl Entry {
         }
     }
 
+    pub fn of_request(revision: i64, request: &InternalRaftRequest, edits: Vec<Edit>) -> Self {
+        let cause = Cause::of(request);
+        // The leader revokes an expired lease in the name of root.
+        let is_known = |user: &String| !(user.is_empty() || (cause == Cause::Lease && user == "root"));
+        let user =
+            request.header.as_ref().map(|header| String::from_utf8_lossy(&header.username).into_owned());
+        let user = user.filter(is_known);
+        Self { has_request: true, user, ..Self::new(Revisions::only(revision), cause, edits) }
+    }
+
+    /// Without its request, an entry belongs to no user.
     pub fn matches(&self, query: &Query) -> bool {
-        let is_by_user = query.user.is_none() || query.user == self.user || !self.has_request;
-        is_by_user && query.overlaps(self.revisions, self.when)
+        (query.user.is_none() || query.user == self.user) && query.overlaps(self.revisions, self.when)
+    }
+
+    /// Returns whether it matches, or could if another source had its request.
+    pub fn may_match(&self, query: &Query) -> bool {
+        if self.has_request { self.matches(query) } else { query.overlaps(self.revisions, self.when) }
+    }
+
+    /// Returns the edits that a row of the query shows.
+    pub fn listed_edits<'e>(&'e self, query: &Query, scope: &Scope) -> impl Iterator<Item = &'e Edit> {
+        let is_listed =
+            |edit: &&Edit| scope.selects(&edit.key) && (!query.deletes_only || edit.action.is_deletion());
+        self.edits.iter().filter(is_listed)
+    }
+
+    /// Returns whether the query may list it, and only a replay can tell its user and its time.
+    pub fn needs_request(&self, query: &Query, scope: &Scope) -> bool {
+        !self.has_request
+            && self.cause != Cause::Gap
+            && self.may_match(query)
+            && self.listed_edits(query, scope).next().is_some()
     }
 }
 
@@ -318,13 +349,7 @@ impl Reader<'_> {
         }
 
         let request = membership::decode_outline(&applied.data).ok().flatten().unwrap_or_default();
-        let cause = Cause::of(&request);
-        // The leader revokes an expired lease in the name of root.
-        let is_known = |user: &String| !(user.is_empty() || (cause == Cause::Lease && user == "root"));
-        let user = request.header.map(|header| String::from_utf8_lossy(&header.username).into_owned());
-        let user = user.filter(is_known);
-        let entry =
-            Entry { when, has_request: true, user, ..Entry::new(Revisions::only(events.main), cause, edits) };
+        let entry = Entry { when, ..Entry::of_request(events.main, &request, edits) };
         self.add(recording, entry, &store.backend().view())
     }
 
@@ -362,14 +387,16 @@ impl Reader<'_> {
     }
 
     fn add(&mut self, recording: &mut Recording, entry: Entry, view: &View) -> Result<(), Error> {
-        let lists_updates = !self.query.deletes_only && entry.matches(self.query);
+        // Users and times filter only the joined journal. A snapshot's copy of the entry has neither.
+        let is_in_revisions = self.query.revisions.is_none_or(|wanted| wanted.overlaps(entry.revisions));
+        let lists_updates = !self.query.deletes_only && is_in_revisions;
         recording.add(entry, lists_updates).map_or(Ok(()), |entry| self.keep_values(entry, view, view))
     }
 
     /// Copies the values that the purpose needs, before a compaction can remove them.
     pub fn keep_values(&mut self, entry: &mut Entry, old: &View, new: &View) -> Result<(), Error> {
         let shows_values =
-            matches!(self.purpose, Purpose::Diff | Purpose::Reverse(_)) && entry.matches(self.query);
+            matches!(self.purpose, Purpose::Diff | Purpose::Reverse(_)) && entry.may_match(self.query);
         for edit in entry.edits.iter_mut().filter(|edit| shows_values || edit.concerns_deletion()) {
             for (side, view) in [(&mut edit.before, old), (&mut edit.after, new)] {
                 side.as_mut().map_or(Ok(()), |version| self.keep(version, view))?;

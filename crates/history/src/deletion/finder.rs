@@ -29,7 +29,8 @@ pub(crate) fn find_deletions(journal: &Journal, scope: &Scope, query: &Query) ->
     for version in journal.start.keys.values().filter(|version| version.is_terminating()) {
         let began = version.record.main;
         let mut deletion = Deletion::of(scope, version, began)?;
-        deletion.request.matches_query = query.revisions.is_none_or(|wanted| wanted.contains(began));
+        deletion.request.matches_query =
+            query.user.is_none() && query.revisions.is_none_or(|wanted| wanted.contains(began));
         finder.push(deletion);
     }
 

@@ -160,7 +160,6 @@ impl Deletion {
             _ => self,
         };
         placed.wal.unknown_until = Some(unknown_until);
-        placed.request.matches_query = true;
         placed
     }
 
@@ -168,6 +167,7 @@ impl Deletion {
     fn dated_by(mut self, from_wal: &Self) -> Self {
         self.began = from_wal.began;
         self.ended = from_wal.ended;
+        self.request.matches_query = from_wal.request.matches_query;
         self.request.has_expired = from_wal.request.has_expired;
         self.request.approximate_time = from_wal.request.approximate_time;
         self.grouping.last_separator = from_wal.grouping.last_separator;

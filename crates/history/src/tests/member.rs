@@ -24,6 +24,10 @@ pub type State = BTreeMap<Bytes, (Bytes, i64)>;
 pub struct Member {
     /// By revision.
     pub states: Vec<State>,
+    /// The user who sends the next requests.
+    pub user: &'static str,
+    /// The committed entries, each with the revision after it.
+    pub log: Vec<(Entry, i64)>,
     dir: tempfile::TempDir,
     wal: wal::Wal,
     machine: Replayer,
@@ -40,7 +44,15 @@ impl Member {
         let backend = open_temporary(&dir.path().join("db")).unwrap();
         let machine = Replayer::open(backend, Settings::offline(CompatVersion::V3_5)).unwrap();
 
-        let mut member = Self { states: vec![State::new(); 2], dir, wal, machine, leases: BTreeMap::new() };
+        let mut member = Self {
+            states: vec![State::new(); 2],
+            user: "",
+            log: Vec::new(),
+            dir,
+            wal,
+            machine,
+            leases: BTreeMap::new(),
+        };
         member.commit(&membership::version_change(CompatVersion::V3_5.cluster_version()));
         member
     }
@@ -115,7 +127,7 @@ impl Member {
 
     /// Logs a put that the next entry overwrites.
     pub fn propose(&mut self, key: &str, value: &str) {
-        self.log(&transaction(key, Some(value), None), TERM - 1);
+        self.append(&transaction(key, Some(value), None), TERM - 1);
     }
 
     pub fn segments(&self) -> Vec<PathBuf> {
@@ -170,8 +182,10 @@ impl Member {
     }
 
     fn commit(&mut self, request: &InternalRaftRequest) {
-        let entry = self.log(request, TERM);
+        let header = pb::RequestHeader { username: self.user.into(), ..Default::default() };
+        let entry = self.append(&InternalRaftRequest { header: Some(header), ..request.clone() }, TERM);
         self.machine.apply(&entry).unwrap();
+        self.log.push((entry, self.machine.revision()));
     }
 
     fn record(&mut self, state: State) {
@@ -182,7 +196,7 @@ impl Member {
     }
 
     /// As in etcd, the commit index in the WAL lags behind.
-    fn log(&mut self, request: &InternalRaftRequest, term: u64) -> Entry {
+    fn append(&mut self, request: &InternalRaftRequest, term: u64) -> Entry {
         let data = request.encode_to_vec().into();
         let entry = Entry { index: self.index() + 1, term, kind: EntryKind::Normal, data };
         let hard_state = Some(HardState { term: TERM, vote: 1, commit: self.index() });
@@ -223,6 +237,6 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(work)
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }

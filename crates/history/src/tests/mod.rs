@@ -1,5 +1,6 @@
 //! Compares searches with a naive history, which keeps every state.
 
+mod filters;
 mod journal;
 mod member;
 mod parity;

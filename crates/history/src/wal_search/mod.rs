@@ -77,6 +77,7 @@ impl Findings {
                 (key, Vec::from_iter(all.iter().filter(|one| bounds.unknown_at(one.at).is_some())))
             });
             self.wal_entries = replay.run(listed, purpose).await?;
+            self.wal_entries.retain(|entry| query.user.is_none() || query.user == entry.user);
         }
 
         let effective = attempts.by_key.iter().map(|(key, all)| {
@@ -84,7 +85,8 @@ impl Findings {
             (key, inference::effective(all, &bounds, is_older, self.journal.has_key(key)))
         });
         let journal = Journal::of(replay.run(effective, Purpose::Restore).await?);
-        let mut from_wal = find_deletions(&journal, scope, &Query::of(query.selection.clone(), None))?;
+        let without_period = Query { user: query.user.clone(), ..Query::of(query.selection.clone(), None) };
+        let mut from_wal = find_deletions(&journal, scope, &without_period)?;
         for deletion in &mut from_wal {
             deletion.wal.expected_revision =
                 attempts.expected_revision(&deletion.key, deletion.began.number());

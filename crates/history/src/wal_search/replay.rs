@@ -14,7 +14,7 @@ use super::entries;
 use super::writes::{Operation, writes};
 use crate::segment::{Edit, Entry, Recording, Version};
 use crate::spool::Spool;
-use crate::{Action, Cause, Error, Purpose, Revisions, Scope};
+use crate::{Action, Error, Purpose, Revisions, Scope};
 
 pub struct Replay<'a> {
     pub dir: &'a Path,
@@ -83,8 +83,7 @@ impl Replay<'_> {
                 edits.push(edit);
             }
 
-            let entry = Entry::new(Revisions::only(at), Cause::of(request), edits);
-            recording.add(entry, purpose.is_listing());
+            recording.add(Entry::of_request(at, request, edits), purpose.is_listing());
             for write in &writes {
                 if let Operation::Put(put) = write.operation
                     && self.scope.is_any_of(&put.key, &["leases"])
