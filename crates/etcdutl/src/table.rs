@@ -439,7 +439,7 @@ pub static ROOT: Command = Command::group(
                 .exactly(3)
                 .offers(Arguments::Files)
                 .persistent(crate::commands::trial::FLAGS)
-                .flags(&[crate::commands::backup::source_file::SKIP_HASH_CHECK])
+                .flags(&[crate::commands::backup::source_file::SKIP_HASH_CHECK, crate::commands::backup::import::ALLOW_DAMAGED_WAL])
                 .long(
                     "Creates an archive in an empty location, from a snapshot before an accident, a snapshot after it, and a copy\n\
                      of a member's WAL. The WAL is replayed and compared with the newer snapshot. If the cluster is down, give the\n\

@@ -17,6 +17,7 @@ use backup::snapshot_file::Layout;
 use backup::store::{Missing, Store};
 use cli::progress::Watched;
 use cli::text::shell_word;
+use cli::{FlagSpec, Kind};
 use env::Random as _;
 use env::real::OsRandom;
 use gotext::json_writer::Object;
@@ -31,6 +32,12 @@ use crate::commands::Invocation;
 use crate::commands::trial::Prepared;
 use crate::failure::{ERROR, Failure, INCOMPLETE};
 use crate::files::refused;
+
+pub const ALLOW_DAMAGED_WAL: FlagSpec = FlagSpec::new(
+    "allow-damaged-wal",
+    Kind::Bool,
+    "import a WAL with a damaged end up to the damage; the archive then lacks the last writes, and does not show it",
+);
 
 const TIMELINE: u64 = 1;
 const CHUNK_BYTES: usize = 8 << 20;
@@ -74,8 +81,9 @@ async fn import(invocation: &Invocation, settings: &trial::Settings) -> Result<I
     let extraction = Extraction::open(settings, &older.file.path, &newer.file.path).map_err(Failure::from)?;
     let points = extraction.points;
     let mut spool = Spool::new(settings, &extraction)?;
-    let imported = extract(extraction, &mut spool, newer.content.layout() != Layout::WithChecksum)
-        .map_err(Failure::from)?;
+    let reads_rest = newer.content.layout() != Layout::WithChecksum;
+    let allows_damage = invocation.flags.bool(ALLOW_DAMAGED_WAL.name);
+    let imported = extract(extraction, &mut spool, reads_rest, allows_damage).map_err(Failure::from)?;
 
     require_empty(&store).await?;
     // If the import fails halfway, the older snapshot must not pass for the latest state.
@@ -115,6 +123,7 @@ fn extract(
     extraction: Extraction<'_>,
     spool: &mut Spool<'_>,
     reads_rest: bool,
+    allows_damage: bool,
 ) -> Result<Imported, trial::Error> {
     let [first_revision, last_revision] = extraction.points.map(|point| point.revision);
     let verified = match extraction.verify(&mut |entry, revision| spool.push(entry, revision)) {
@@ -147,7 +156,14 @@ fn extract(
             Ok(0) => {}
             Ok(count) => problems.push(format!("the last {count} entries of the WAL were left out, because it does not show that they were committed")),
             Err(error @ trial::Error::Failed(_)) => return Err(error),
-            Err(error) => problems.push(format!("the end of the WAL was left out: {error}")),
+            Err(error) if allows_damage => problems.push(format!("the end of the WAL was left out: {error}")),
+            // No later command could tell such an archive from a complete one.
+            Err(error) => {
+                return Err(trial::Error::Failed(format!(
+                    "the end of the WAL cannot be imported: {error}. To accept the loss of the writes after revision {}, pass --allow-damaged-wal",
+                    spool.last.revision
+                )));
+            }
         }
         spool.flush()?;
 
