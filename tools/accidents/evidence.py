@@ -7,6 +7,7 @@ from random import Random
 
 from .case import WITH_ARCHIVE, WITH_OLD_SNAPSHOT, Case, Left, Route
 from .journal import Journal, Span
+from .locks import LOCK
 
 # The value of a failed write that no other request exposes.
 GUARDED_BY_LOCK = "written without the lock"
@@ -102,7 +103,7 @@ class Evidence:
 
     def fail_writes(self) -> None:
         """Leaves values in the WAL that the keys never had."""
-        keys = sorted(key for key in self.journal.current() if not key.endswith("record"))
+        keys = sorted(key for key in self.journal.current() if not key.endswith("record") and not LOCK.search(key))
         guarded, *contended = self.random.sample(keys, 6)
         self.member.put_if(guarded, GUARDED_BY_LOCK, "lock", result="GREATER", version=0)
 

@@ -83,6 +83,7 @@ class Kubernetes:
                     self.delete_elsewhere(1)
             case Accident.WRONG_APPLY:
                 shop.patch("ConfigMap", "web", data={"mode": "wrong"})
+                shop.patch("Lease", "leader", spec={"holderIdentity": "successor"})
                 shop.patch("Secret", "web", stringData={"password": "wrong"})
                 shop.patch("Deployment", "web", spec={"template": {"spec": pod_spec("wrong:1")}})
             case Accident.DELETE_ALL:

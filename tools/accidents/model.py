@@ -7,11 +7,13 @@ from dataclasses import replace
 
 from .case import Accident, Route
 from .journal import Span, Write
+from .locks import LOCK
 from .shell import Output
 from .user import RANGE, User, span_of
 from .values import Value
 
-CHURN = re.compile(r"/(events|leases|ipaddresses)/|-session$")
+CHURN = re.compile(rf"/(events|ipaddresses)/|-session$|{LOCK.pattern}")
+ACCEPTANCE = re.compile(r"^\$ .* --allow-unverified|accept the unverified values", re.MULTILINE)
 # Controllers replace and remove these objects in their ordinary work.
 REPLACEABLE = re.compile(r"/(pods|endpointslices)/")
 
@@ -82,7 +84,8 @@ class Model:
         if result != live or result == original:
             return None  # `judge_write` checks the value.
         if self.reverses_puts:
-            return self.judge_naming(key) if live != self.after_accident.get(key) else "not reversed"
+            is_kept = live != self.after_accident.get(key) or has_lease(original, live)
+            return self.judge_naming(key) if is_kept else "not reversed"
         if not original or self.was_replaced(key, original):
             return None
         if live and live.is_terminating:
@@ -112,7 +115,11 @@ class Model:
         """No later write is lost, and nothing returns that was deleted outside the accident."""
         key, value = write.key, write.value
         live = self.before_undo.get(key)
+        if LOCK.search(key):
+            return "changed who holds a lock"
         if self.reverses_puts:
+            if has_lease(value, live):
+                return "reversed although it has a lease"
             if live != self.after_accident.get(key):
                 return "later write lost"
             return None if value == self.before_accident.get(key) else "wrong value"
@@ -135,6 +142,8 @@ class Model:
         """Only a gap that hides a part of the accident excuses an older value, or a key that was deleted on purpose."""
         deletions = [write for write in self.journal.history(key, self.gap) if is_deletion(write)]
         if deletions and self.gap.overlaps(self.accident) and value in self.values_during(key, self.gap):
+            if not any(ACCEPTANCE.search(str(undo)) for undo in self.user.undos):
+                return "restored from before a gap, without the user's acceptance"
             is_warned = any(undo.status == 2 and "gap" in undo.text for undo in self.user.undos)
             return None if is_warned else "restored from before a gap, without a warning and exit code 2"
         return "wrong value" if key in self.harmed else "deleted outside the accident, but returned"
@@ -220,6 +229,10 @@ class Model:
 
     def values_during(self, key: str, span: Span) -> list[Value | None]:
         return [self.journal.state(span.first - 1).get(key), *(each.value for each in self.journal.history(key, span))]
+
+
+def has_lease(*values: Value | None) -> bool:
+    return any(value and value.lease for value in values)
 
 
 def is_deletion(write: Write) -> bool:

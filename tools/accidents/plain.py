@@ -5,6 +5,7 @@ from random import Random
 
 from .case import WITH_WHOLE_ACCIDENT, Accident, Case
 from .journal import Journal
+from .locks import LOCK, Locks
 
 
 class Plain:
@@ -20,6 +21,10 @@ class Plain:
         self.victims: list[str] = []
         has_record = case.accident == Accident.LOOP and case.seed % 2 == 0
         self.marked = {f"{self.prefix}record": "state=created"} if has_record else {}
+        self.locks = Locks(journal, self.prefix)
+        # Only a search with every later revision can tell that a key was given up after it.
+        sees_the_present = case.left in WITH_WHOLE_ACCIDENT and not case.is_interrupted
+        self.gives_up_late = sees_the_present and case.seed % 5 in (1, 3)
 
     def install(self) -> None:
         size = self.random.choice([4, 10, 60])
@@ -30,6 +35,7 @@ class Plain:
         self.member.put({f"{self.prefix}b/leased": "alive"}, self.member.grant_lease())
         if self.marked:
             self.member.put(self.marked)
+        self.locks.install()
 
     def work_before(self) -> None:
         self.member.delete(self.random.choice(self.keys()))
@@ -62,6 +68,7 @@ class Plain:
                 pruned, *overwritten = self.random.sample(keys, 6)
                 for key in [*overwritten, self.new_key()]:
                     self.write(key)
+                self.locks.hand_over()
                 self.member.delete(pruned)
 
         after = self.journal.current()
@@ -73,17 +80,19 @@ class Plain:
         self.work()
         self.maybe_rewrite_victim()
         if self.accident != Accident.WRONG_APPLY and len(self.victims) > 1 and self.random.random() < 0.2:
-            self.write(self.victims[-1])
-            self.member.delete(self.victims.pop())
+            self.give_up_victim()
+        self.locks.remember()
 
     def before_confirmation(self) -> None:
         self.maybe_rewrite_victim()
+        if self.accident != Accident.WRONG_APPLY and len(self.victims) > 1 and self.gives_up_late:
+            self.give_up_victim()
 
     def resume(self) -> None:
         """Nothing watches plain keys."""
 
     def complaints(self) -> Iterator[str]:
-        return iter(())
+        return self.locks.complaints()
 
     def recognises(self, incident: str) -> bool:
         return True
@@ -120,8 +129,13 @@ class Plain:
         if len(self.victims) > 1 and self.random.random() < 0.35:
             self.write(self.victims.pop())
 
+    def give_up_victim(self) -> None:
+        self.write(self.victims[-1])
+        self.member.delete(self.victims.pop())
+
     def keys(self) -> list[str]:
-        return sorted(key for key in self.journal.current() if key.startswith(self.prefix) and key not in self.marked)
+        own = (key for key in self.journal.current() if key.startswith(self.prefix))
+        return sorted(key for key in own if key not in self.marked and not LOCK.search(key))
 
     def new_key(self) -> str:
         return f"{self.prefix}{self.random.choice('abc')}/{self.random.randbytes(4).hex()}"

@@ -68,7 +68,12 @@ class User:
         return self.shell.run(f"{search} --keys").text if "To list them, pass --keys" in text else text
 
     def follow_up(self) -> None:
-        """Follows the advice for the time after the controllers have started."""
+        """Runs after the application has resumed. After a wrong deployment, the user also reverts its plain keys."""
+        can_revert = self.case.left == Left.HISTORY and not self.case.cluster.key_root
+        if self.case.accident == Accident.WRONG_APPLY and can_revert:
+            point = f"--to-revision {self.accident.first - 1}"
+            output = self.shell.run(f"{self.etcdctl} backup revert {self.selection} {point} --yes")
+            assert output.status == 0, "the revert failed"
 
     def sources(self) -> str:
         words = [f"--snapshot={path}" for path in self.evidence.snapshots]
@@ -114,6 +119,9 @@ class User:
     def preview_and_confirm(self, command: str) -> None:
         revision = self.evidence.journal.sync()
         preview = self.shell.run(f"{command} --dry-run")
+        if "--allow-unverified accepts that" in preview.text:
+            command += " --allow-unverified"
+            preview = self.shell.run(f"{command} --dry-run")
         if not self.case.cluster.key_root:
             assert self.evidence.journal.sync() == revision, "a dry run wrote to the cluster"
         if "--controllers-stopped" in preview.text:

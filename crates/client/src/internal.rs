@@ -10,4 +10,4 @@ pub use crate::connection::{detect_death, dial};
 pub use crate::endpoint::{Address, Encryption, Endpoint};
 pub use crate::kv::with_prefix;
 pub use crate::namespace::Namespace;
-pub use crate::watch::{Watch, Watcher, cancel_error};
+pub use crate::watch::{Watch, Watcher, cancel_error, has_reliable_progress, is_progress};

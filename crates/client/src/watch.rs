@@ -29,6 +29,7 @@ use self::subs::Sub;
 use crate::client::Client;
 use crate::error::{Code, Error};
 
+pub use progress::has_reliable_progress;
 pub(crate) use requests::heartbeat;
 
 pub(crate) const PATH: &str = "/etcdserverpb.Watch/Watch";

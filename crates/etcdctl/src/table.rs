@@ -37,6 +37,7 @@ static REVERT_FLAGS: &[FlagSpec] = &[
     revert::IDENTITY,
     revert::SCRATCH_DIR,
     revert::ALLOW_UNVERIFIED,
+    revert::CONTROLLERS_STOPPED,
     revert::DRY_RUN,
     revert::YES,
     FlagSpec::new("force", Kind::Bool, "also overwrite keys that other clients write while the revert runs"),
@@ -68,7 +69,8 @@ const UNDO: Command = command("undo", " [<key> [--prefix]] [options]", Run::Back
         "Saves a snapshot of the cluster, searches its history for deletions of the selected keys, and asks which incident\n\
          to undo. It needs no backup, and works with upstream etcd. Run it at once: Kubernetes compacts its history after\n\
          five to ten minutes. With --dry-run, it prints the command for each incident.\n\n\
-         With --revisions and without --deletes-only, it reverses ALL changes to the selected keys in those revisions.\n\n\
+         With --revisions and without --deletes-only, it reverses ALL changes to the selected keys in those revisions.\n\
+         Keys with a lease may be locks, so it then skips them, unless --exact-key names them.\n\n\
          The preview lists the keys that it will re-create (+), change (~), delete (-), keep (=) or skip (!). To complete an\n\
          interrupted undo, run it again. The exit code is 2 if the undo is incomplete. Formats: simple, json.\n",
     );
@@ -466,7 +468,8 @@ pub static ROOT: Command = group(
                         "Reverts the keys under a prefix to an earlier point while the cluster keeps running. Select the point with\n\
                          --to-revision, --to-time or --to-mark. The command lists the keys that it will re-create (+), change (~) or\n\
                          delete (-), and asks for confirmation. A key that another client writes in the meantime is not reverted,\n\
-                         unless you pass --force.\n\n\
+                         unless you pass --force. Keys that have a lease, or had one then, and Kubernetes' Lease objects are\n\
+                         skipped (!), because they may be locks.\n\n\
                          If the cluster has compacted the target revision, etcdctl downloads the backup through the member and\n\
                          replays it in --scratch-dir. For an encrypted archive, pass --identity.\n",
                     ),

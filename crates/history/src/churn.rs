@@ -13,9 +13,18 @@ const REPLACEABLE: [&str; 5] = ["pods", "replicasets", "jobs", "endpointslices",
 /// Controllers whose Pods own only ephemeral volumes. A StatefulSet hands lasting claims to a Pod when it scales down.
 const STATELESS_CONTROLLERS: [&str; 5] = ["ReplicaSet", "Deployment", "DaemonSet", "Job", "CronJob"];
 
-/// Returns whether the key is named after its lease, as those of etcd's locks and elections are.
+/// The words that end a part of a lock's name, as in Patroni's `/service/db/leader`, `/locks/job` or `/job.lock`.
+const LOCK_WORDS: [&str; 6] = ["lock", "locks", "mutex", "leader", "election", "elections"];
+
+/// Returns whether the key has a lease and is named like a lock. etcd's own locks and elections end in their lease's ID.
 pub fn is_lock(kv: &KeyValue) -> bool {
-    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
+    let ends_in_lock_word = |part: &[u8]| {
+        let word = part.rsplit(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
+        LOCK_WORDS.iter().any(|lock| word.eq_ignore_ascii_case(lock.as_bytes()))
+    };
+    kv.lease != 0
+        && (kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
+            || kv.key.split(|byte| *byte == b'/').any(ends_in_lock_word))
 }
 
 impl Scope {
@@ -39,8 +48,8 @@ pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) ->
 fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
     let is_transient = (deletion.before.object.is_some() || !deletion.has_value())
         && scope.is_any_of(&deletion.key, &TRANSIENT);
-    let is_released = deletion.before.is_lock && (deletion.request.has_expired || !deletion.grouping.is_bulk);
-    is_transient || is_released || (deletion.request.has_expired && !scope.includes_expired)
+    // Even after an accident, another client may have taken a lock since.
+    is_transient || deletion.before.is_lock || (deletion.request.has_expired && !scope.includes_expired)
 }
 
 fn may_lose_volume(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {

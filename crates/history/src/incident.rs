@@ -99,7 +99,8 @@ impl Incident {
             (self.is_in_gap && is_from_wal, "Some values are from an older snapshot, and may be outdated."),
             (
                 self.is_in_gap && !is_from_wal,
-                "These revisions are a gap. The values may be outdated, and keys that were rightly deleted return too.",
+                "These revisions are a gap. The values may be outdated, and some keys may have been deleted on purpose, so an \
+                 undo needs --allow-unverified.",
             ),
             (self.may_begin_by.is_some(), "It may have begun earlier, in revisions that the sources lack."),
             (!self.is_verified, Suggestion::UNVERIFIED),

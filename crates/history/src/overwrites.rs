@@ -36,10 +36,11 @@ pub struct Overwrites {
 
 impl Overwrites {
     /// Returns a selection for each command. A prefix would also reverse what was created and deleted meanwhile.
-    pub fn selections(&self) -> impl Iterator<Item = Selection> {
-        self.keys
-            .chunks(MAX_COMMAND_KEYS)
-            .map(|keys| Selection(keys.iter().cloned().map(Selector::Key).collect()))
+    /// No argument of a command can name a key with a zero byte, so those are left out.
+    pub fn selections(&self) -> Vec<Selection> {
+        let keys =
+            Vec::from_iter(self.keys.iter().filter(|key| !key.contains(&0)).cloned().map(Selector::Key));
+        keys.chunks(MAX_COMMAND_KEYS).map(|keys| Selection(keys.to_vec())).collect()
     }
 }
 

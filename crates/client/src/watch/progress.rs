@@ -96,6 +96,7 @@ async fn version_of(client: &Client, member_id: u64) -> Option<String> {
     None
 }
 
-fn has_reliable_progress(version: &str) -> bool {
+/// Returns whether a server of this version reports progress only after it has sent the events.
+pub fn has_reliable_progress(version: &str) -> bool {
     version.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok()).ge(MIN_VERSION)
 }

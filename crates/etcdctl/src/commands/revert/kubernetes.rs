@@ -1,4 +1,4 @@
-//! The checks and warnings for an undo of Kubernetes objects.
+//! The checks and warnings for an undo or a revert of Kubernetes objects.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,11 @@ use history::{Keys, Scope, Selector, count_keys, decode_object, escaped};
 
 use super::plan::{Change, Controllers, Plan};
 use super::schedule::{Schedule, fit_into_transaction};
+use super::write::Consent;
 use super::{failed, plugin};
 use crate::failure::Failure;
 
-pub const STOP_CONTROLLERS: &str = "Running controllers can delete restored objects again. Stop kube-controller-manager on all \
+const STOP_CONTROLLERS: &str = "Running controllers can delete restored objects again. Stop kube-controller-manager on all \
     control plane nodes, and the operators that manage these objects";
 const STORED_WARNING: &str =
     "Kubernetes objects are written as they were stored, which bypasses validation and admission.";
@@ -55,6 +56,29 @@ pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) -> Result<(), Failure
         ));
     }
     Ok(())
+}
+
+/// Asks or requires that the controllers are stopped, if the plan needs that. Returns the question that confirms it.
+pub fn require_stopped_controllers(
+    plan: &Plan,
+    consent: Consent,
+    are_stopped: bool,
+) -> Result<&'static str, Failure> {
+    match (plan.controllers, consent) {
+        (Controllers::Unaffected, _) => {}
+        _ if are_stopped => {}
+        (_, Consent::Ask) => {
+            eprintln!("{STOP_CONTROLLERS}, and then answer.");
+            return Ok("Are the controllers stopped, and do you want to continue?");
+        }
+        (Controllers::MustStop, Consent::Given) => {
+            return Err(failed(format!(
+                "nothing was written. {STOP_CONTROLLERS}, and then pass --controllers-stopped"
+            )));
+        }
+        _ => eprintln!("Warning: {STOP_CONTROLLERS}, and then pass --controllers-stopped."),
+    }
+    Ok("Continue?")
 }
 
 /// Says what may have become of the things outside etcd that an object refers to.

@@ -5,6 +5,8 @@
 //! Invariants:
 //! - Only the changes of the [`plan`] are written, and the plan is shown first.
 //! - A key is written only if it has not changed since it was read. `revert --force` is the one exception.
+//! - Nobody gains or loses a lock, unless the user names its key. A key with a lease is only ever re-created, by an undo
+//!   of deletions, and not if it is named like a lock.
 //! - Quota rules are never written: like users and roles, they are settings of the cluster.
 
 mod kubernetes;
@@ -27,7 +29,6 @@ use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
 pub use local_replay::read_identities;
 use plan::{Plan, Rules};
-use schedule::Schedule;
 use write::Consent;
 
 use super::backup::is_json;
@@ -41,8 +42,16 @@ pub const IDENTITY: FlagSpec = FlagSpec::path(
 );
 pub const SCRATCH_DIR: FlagSpec =
     FlagSpec::path("scratch-dir", "directory for replaying the archive (default: $TMPDIR, or /tmp)");
-pub const ALLOW_UNVERIFIED: FlagSpec =
-    FlagSpec::new("allow-unverified", Kind::Bool, "use old values from a replay that could not be verified");
+pub const ALLOW_UNVERIFIED: FlagSpec = FlagSpec::new(
+    "allow-unverified",
+    Kind::Bool,
+    "use old values from a replay that could not be verified, or from before a gap in the history",
+);
+pub const CONTROLLERS_STOPPED: FlagSpec = FlagSpec::new(
+    "controllers-stopped",
+    Kind::Bool,
+    "confirm that the Kubernetes controllers are stopped; --yes requires it for more than 100 keys, or if no order of writing is safe",
+);
 pub const DRY_RUN: FlagSpec =
     FlagSpec::new("dry-run", Kind::Bool, "show what would change, without changing anything");
 pub const YES: FlagSpec = FlagSpec::new("yes", Kind::Bool, "do not ask for confirmation");
@@ -53,6 +62,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let wanted = point(flags, &prefix)?;
     let mut scope = Scope::new(Selection(vec![Selector::Prefix(prefix)]));
     let is_unguarded = flags.bool("force");
+    let are_controllers_stopped = flags.bool(CONTROLLERS_STOPPED.name);
     let consent = Consent::from_flags(flags)?;
     let replay = LocalReplay::from_flags(flags)?;
 
@@ -61,17 +71,12 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let without_timeout = settings.limited_if_asked(&client);
     let then = past::read(&without_timeout, &wanted, &scope, &replay).await?;
     let now = live::at_revision(&without_timeout, &scope, 0).await?.ok_or_else(live::compacted_meanwhile)?;
-    let rules =
-        Rules { leases: live::leases(&without_timeout, then.keys.values()).await?, ..Rules::default() };
 
     live::find_roots(&without_timeout, &mut scope).await?;
     then.keys.iter().chain(&now).for_each(|(key, kv)| scope.roots.learn(key, &kv.value));
 
-    let mut plan = Plan { is_unguarded, ..Plan::new(&then.keys, &now, &now, &rules) };
-    plan.schedule = Schedule::new(&mut plan.changes, &scope, &now);
-    if plan.schedule.needs_stopped_controllers {
-        plan.warnings.add("controllers", format!("{}.", kubernetes::STOP_CONTROLLERS));
-    }
+    let mut plan = Plan { is_unguarded, ..Plan::new(&then.keys, &now, &now, &Rules::new(&scope)) };
+    kubernetes::prepare(&mut plan, &scope, &now)?;
     let total = plan.changes.len();
     plan.show(&scope, is_json, consent, true);
     // The user may lack the permission to read beyond the prefix.
@@ -82,7 +87,8 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
 
     let mut written = write::Written::default();
     let mut result = Ok(());
-    if total > 0 && consent.obtain(&format!("Revert these {total} keys?")).await? {
+    let question = kubernetes::require_stopped_controllers(&plan, consent, are_controllers_stopped)?;
+    if total > 0 && consent.obtain(&format!("This reverts {}. {question}", count_keys(total))).await? {
         result = written.write(&settings, &client, &plan).await;
         cli::progress::clear();
     }

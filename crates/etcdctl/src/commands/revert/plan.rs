@@ -6,23 +6,27 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
 use gotext::json_writer::{Object, array};
-use history::{Keys, Overwrites, Revisions, Scope, is_lock};
+use history::{Keys, Overwrites, Revisions, Scope};
 use prefix_quota::is_rule_key;
 
 use super::schedule::Schedule;
 
-#[derive(Default)]
 pub struct Rules<'a> {
+    pub scope: &'a Scope,
     /// The leases that exist now.
     pub leases: BTreeSet<i64>,
     /// Whether a key whose lease is gone is restored without one.
     pub drops_leases: bool,
     /// Whether a key that has changed since the range is restored anyway.
     pub overwrites: bool,
-    /// If set, a Kubernetes object is skipped if its old value has a `deletionTimestamp`, and so is a terminating Pod.
-    pub objects: Option<&'a Scope>,
+    /// Whether a Kubernetes object is skipped if its old value has a `deletionTimestamp`, and so is a terminating Pod.
+    pub skips_terminating: bool,
     /// Whether the sources have a gap in the range. Any write in it may be later than the accident.
     pub spans_gap: bool,
+    /// The keys that were created again after the range, and then deleted.
+    pub deleted_again: BTreeSet<Bytes>,
+    /// Whether no key is re-created, because a gap in or after the range may hide a newer value of it.
+    pub skips_creations: bool,
 }
 
 /// A write that gives a key its earlier state.
@@ -43,8 +47,9 @@ pub enum Skip {
     Written { revision: i64 },
     Gap,
     Deleted,
+    Unverified,
     LeaseGone,
-    Lock,
+    Lease,
     Terminating,
     TerminatingPod,
     CannotCancel,
@@ -129,7 +134,7 @@ pub struct Plan {
     pub controllers: Controllers,
     /// The keys to be written whose deletions only a WAL shows.
     pub unverified: BTreeSet<Bytes>,
-    /// The keys to be written with a value from before a gap in the sources, unless it is known to be their last.
+    /// The keys to be written with a value from before a gap, unless it is known to be their last.
     pub outdated: BTreeMap<Bytes, Outdated>,
     pub warnings: Notes,
     /// Why the undo may be incomplete even if no key is skipped.
@@ -186,7 +191,20 @@ impl Plan {
     }
 }
 
-impl Rules<'_> {
+impl<'a> Rules<'a> {
+    pub fn new(scope: &'a Scope) -> Self {
+        Self {
+            scope,
+            leases: BTreeSet::new(),
+            drops_leases: false,
+            overwrites: false,
+            skips_terminating: false,
+            spans_gap: false,
+            deleted_again: BTreeSet::new(),
+            skips_creations: false,
+        }
+    }
+
     fn decide(
         &self,
         key: &Bytes,
@@ -203,7 +221,13 @@ impl Rules<'_> {
             return Ok(None);
         }
 
-        let has_changed = now != after;
+        // Any such key may be a lock, or decide an election.
+        let has_lease = before.into_iter().chain(now).any(|kv| kv.lease != 0);
+        if (has_lease || self.scope.is_any_of(key, &["leases"])) && !self.scope.names(key) {
+            return Err(Skip::Lease);
+        }
+
+        let has_changed = now != after || self.deleted_again.contains(key);
         if has_changed && !self.overwrites {
             return Err(now.map_or(Skip::Deleted, |kv| Skip::Written { revision: kv.mod_revision }));
         }
@@ -214,11 +238,11 @@ impl Rules<'_> {
         if has_lost_lease && !self.drops_leases {
             return Err(Skip::LeaseGone);
         }
-        if now.is_none() && before.is_some_and(is_lock) && !self.objects.is_some_and(|scope| scope.names(key))
-        {
-            return Err(Skip::Lock);
+        if now.is_none() && self.skips_creations {
+            return Err(Skip::Unverified);
         }
-        if let (Some(scope), Some(before)) = (self.objects, before) {
+        if let (true, Some(before)) = (self.skips_terminating, before) {
+            let scope = self.scope;
             if scope.is_terminating(before) {
                 return Err(Skip::Terminating);
             }
@@ -260,8 +284,12 @@ impl Skip {
                 ("deleted-later", "skipped: deleted after these revisions, which --force overrules")
             }
             Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked"),
-            Self::Lock => {
-                ("lock", "skipped: it looks like a released lock, which only `undo --exact-key` restores")
+            Self::Unverified => (
+                "unverified",
+                "skipped: a gap may hide a newer value, or a deletion on purpose. --allow-unverified accepts that",
+            ),
+            Self::Lease => {
+                ("lock", "skipped: its lease may hold a lock, so only `undo --exact-key` changes it")
             }
             Self::Terminating => {
                 ("terminating", "skipped: its deletion was requested before these revisions")
@@ -288,7 +316,7 @@ impl Skip {
 
 #[cfg(test)]
 mod tests {
-    use history::escaped;
+    use history::{Selection, Selector, escaped};
 
     use super::*;
 
@@ -313,6 +341,33 @@ mod tests {
             .join(" ")
     }
 
+    fn naming(keys: &[&'static str]) -> Scope {
+        Scope::new(Selection(keys.iter().map(|key| Selector::Key((*key).into())).collect()))
+    }
+
+    #[test]
+    fn a_key_with_a_lease_is_changed_only_if_it_is_named() {
+        let object = "/registry/leases/shop/leader";
+        let then = keys(&[
+            ("passed", "a", 7, 2),
+            ("released", "a", 7, 3),
+            ("seized", "a", 0, 4),
+            (object, "a", 0, 5),
+        ]);
+        let now =
+            keys(&[("passed", "b", 8, 6), ("seized", "b", 8, 7), ("taken", "b", 8, 8), (object, "b", 0, 9)]);
+        let plan = |scope: &Scope| {
+            let rules = Rules { leases: BTreeSet::from([7, 8]), overwrites: true, ..Rules::new(scope) };
+            outline(&Plan::new(&then, &now, &now, &rules))
+        };
+
+        assert_eq!(plan(&naming(&[])), format!("!{object} !passed !released !seized !taken"));
+        assert_eq!(
+            plan(&naming(&[object, "released", "taken"])),
+            format!("~{object}@9 +released@0 -taken@8 !passed !seized")
+        );
+    }
+
     #[test]
     fn only_what_differs_is_written() {
         let then = keys(&[
@@ -323,7 +378,8 @@ mod tests {
             ("renewed", "1", 8, 6),
         ]);
         let now = keys(&[("a", "1", 0, 2), ("b", "2", 0, 9), ("new", "1", 0, 10), ("renewed", "1", 7, 11)]);
-        let rules = Rules { leases: BTreeSet::from([7]), ..Rules::default() };
+        let scope = naming(&["gone", "over", "renewed"]);
+        let rules = Rules { leases: BTreeSet::from([7]), ..Rules::new(&scope) };
         assert_eq!(outline(&Plan::new(&then, &now, &now, &rules)), "~b@9 +gone@0 -new@10 !over !renewed");
     }
 
@@ -335,15 +391,17 @@ mod tests {
         let now =
             keys(&[("done", "1", 0, 9), ("later", "3", 0, 9), ("outside", "3", 0, 9), ("same", "2", 0, 9)]);
 
-        assert_eq!(outline(&Plan::new(&before, &after, &now, &Rules::default())), "!deleted !same");
-        let forced = Rules { overwrites: true, ..Rules::default() };
+        let scope = naming(&[]);
+        assert_eq!(outline(&Plan::new(&before, &after, &now, &Rules::new(&scope))), "!deleted !same");
+        let forced = Rules { overwrites: true, ..Rules::new(&scope) };
         assert_eq!(outline(&Plan::new(&before, &after, &now, &forced)), "+deleted@0 ~same@9");
     }
 
     #[test]
     fn only_a_lease_that_is_gone_is_dropped() {
         let before = keys(&[("alive", "1", 7, 2), ("done", "1", 8, 2), ("gone", "1", 8, 2)]);
-        let rules = Rules { leases: BTreeSet::from([7]), drops_leases: true, ..Rules::default() };
+        let scope = naming(&["alive", "done", "gone"]);
+        let rules = Rules { leases: BTreeSet::from([7]), drops_leases: true, ..Rules::new(&scope) };
         let plan = Plan::new(&before, &Keys::new(), &keys(&[("done", "1", 0, 9)]), &rules);
 
         assert_eq!(outline(&plan), "+alive@0 +gone@0");

@@ -141,13 +141,14 @@ impl Written {
     }
 }
 
-/// Unless the plan is unguarded, it fails if one of the keys has changed since it was read.
+/// It fails if one of the keys has changed since it was read. For an unguarded plan, only a new lease counts.
 fn transaction(plan: &Plan, changes: &[Change]) -> Txn {
     let mut txn = Txn::new();
     for Change { key, then, mod_revision, .. } in changes {
-        if !plan.is_unguarded {
-            txn = txn.when(Condition::mod_revision(key, CompareResult::Equal, *mod_revision));
-        }
+        txn = txn.when(match plan.is_unguarded {
+            true => Condition::lease(key, CompareResult::Equal, 0),
+            false => Condition::mod_revision(key, CompareResult::Equal, *mod_revision),
+        });
         txn = txn.and_then(match then {
             Some(then) => {
                 Request::RequestPut(pb::PutRequest { lease: then.lease, ..Op::put(key, &then.value) })

@@ -158,10 +158,7 @@ impl Report<'_> {
     fn notes(&self) -> Vec<String> {
         let Findings { coverage, journal, churn, present_again, warnings, .. } = self.findings;
         let counts = [
-            (
-                *churn,
-                "Deleted by ordinary churn (Events, Lease objects, expired keys, released locks, replaced Pods)",
-            ),
+            (*churn, "Deleted by ordinary churn (Events, Lease objects, expired keys, locks, replaced Pods)"),
             (*present_again, "Deleted, but present again with the same value or UID"),
             (journal.count_encrypted(), "Encrypted, and so unchecked for a deletion that is under way"),
         ];
@@ -175,21 +172,22 @@ impl Report<'_> {
         warnings.iter().map(|warning| format!("Warning: {warning}")).chain(counts).chain(withheld).collect()
     }
 
-    fn command(&self, mode: &str, selection: &Selection, revisions: Option<Revisions>) -> String {
+    fn command(&self, mode: &str, selection: &Selection, revisions: Option<Revisions>) -> Option<String> {
         let preview = if self.suggests_previews { " --dry-run" } else { "" };
-        format!("{}{mode} {}{preview}", self.undo, choice_flags(selection, revisions))
+        Some(format!("{}{mode} {}{preview}", self.undo, choice_flags(selection, revisions)?))
     }
 
     fn command_for(&self, incident: &Incident) -> Option<String> {
         let Incident { selection, revisions, .. } = incident;
         match incident.wal_entries {
             _ if !incident.is_verified => None,
-            None => Some(self.command(" --deletes-only", selection, Some(*revisions))),
-            Some(_) => (selection.0.len() <= MAX_SELECTORS).then(|| self.command("", selection, None)),
+            None => self.command(" --deletes-only", selection, Some(*revisions)),
+            Some(_) if selection.0.len() > MAX_SELECTORS => None,
+            Some(_) => self.command("", selection, None),
         }
     }
 
-    fn command_for_all_unverified(&self) -> String {
+    fn command_for_all_unverified(&self) -> Option<String> {
         self.command("", &self.findings.deletions.scope.selection, None)
     }
 
@@ -200,7 +198,7 @@ impl Report<'_> {
 
     fn other_commands(&self) -> impl Iterator<Item = String> {
         self.findings.coverage.suggestions.iter().filter_map(|suggestion| match suggestion {
-            Suggestion::Undo { selection, revisions } => Some(self.command("", selection, Some(*revisions))),
+            Suggestion::Undo { selection, revisions } => self.command("", selection, Some(*revisions)),
             Suggestion::Withheld(_) => None,
         })
     }
@@ -225,10 +223,11 @@ impl Report<'_> {
             if let Some(command) = self.command_for(incident) {
                 lines.push(format!("  {heading}\n    {command}"));
             } else if incident.is_verified {
-                let all = self.command_for_all_unverified();
-                lines.push(format!(
-                    "  Only a terminal lets you choose it. To undo ALL unverified incidents:\n    {all}"
-                ));
+                lines.push(
+                    "  No command can select it. Run the undo on a terminal, and choose it there.".to_owned(),
+                );
+                let all = incident.wal_entries.and(self.command_for_all_unverified());
+                lines.extend(all.map(|all| format!("  To undo ALL unverified incidents:\n    {all}")));
             }
 
             let reversals = self.reversals_for(incident);
@@ -276,7 +275,7 @@ impl Report<'_> {
             Vec::from_iter(incidents.filter_map(|one| Some((one, one.wal_entries?.wal_indexes()?))));
         largest.sort_by_key(|(incident, _)| largest_first(incident));
 
-        let undo = Vec::from_iter(largest.first().map(|_| self.command_for_all_unverified()));
+        let undo = Vec::from_iter(largest.first().and(self.command_for_all_unverified()));
         let groups = largest.iter().take(MAX_WAL_RECORD_INCIDENTS).map(|(incident, indexes)| {
             let undo = self.command_for(incident).map_or("null".to_owned(), json_string);
             Object::new()
@@ -338,18 +337,18 @@ impl Report<'_> {
     }
 }
 
-/// Returns the flags that choose some revisions, or without those, the unverified incidents.
-pub fn choice_flags(selection: &Selection, revisions: Option<Revisions>) -> String {
+/// Returns the flags that choose some revisions, or without those, the unverified incidents. See [`shell_words`].
+pub fn choice_flags(selection: &Selection, revisions: Option<Revisions>) -> Option<String> {
     let period =
         revisions.map_or("--accept-wal-values".to_owned(), |revisions| format!("--revisions {revisions}"));
-    format!("{} {period}", shell_words(selection))
+    Some(format!("{} {period}", shell_words(selection)?))
 }
 
 /// Returns the commands that preview a reversal. Each begins with `undo`.
 pub fn reversal_commands(undo: &str, overwrites: &Overwrites) -> Vec<String> {
     let revisions = overwrites.revisions;
-    let command = |keys| format!("{undo} {} --revisions {revisions} --dry-run", shell_words(&keys));
-    overwrites.selections().map(command).collect()
+    let command = |keys| Some(format!("{undo} {} --dry-run", choice_flags(keys, Some(revisions))?));
+    overwrites.selections().iter().filter_map(command).collect()
 }
 
 fn largest_first(incident: &Incident) -> impl Ord + use<> {

@@ -109,11 +109,43 @@ pub fn timeline(flags: &Flags) -> Option<u64> {
     flags.is_given(TIMELINE.name).then(|| flags.uint(TIMELINE.name))
 }
 
-/// Formats a selection as flags for a shell.
-pub fn shell_words(selection: &Selection) -> String {
-    let flags = selection.0.iter().map(Selector::flag).map(|(flag, value)| match value.is_empty() {
-        true => flag.to_owned(),
-        false => format!("{flag} {}", shell_word(value)),
-    });
-    flags.collect::<Vec<_>>().join(" ")
+/// Formats a selection as flags for a shell. Returns `None` if it has a zero byte, at which a shell would cut the word.
+pub fn shell_words(selection: &Selection) -> Option<String> {
+    let has_zero = selection.0.iter().any(|selector| selector.flag().1.contains(&0));
+    if has_zero { None } else { Some(covering_words(selection)) }
+}
+
+/// Like [`shell_words`], but selects a key with a zero byte by the prefix before it. Use it only for a search, or for
+/// a selection that came from a command line.
+pub fn covering_words(selection: &Selection) -> String {
+    let mut flags = Vec::new();
+    for selector in &selection.0 {
+        let (flag, value) = selector.flag();
+        let (flag, value) = match value.iter().position(|byte| *byte == 0) {
+            Some(zero) => ("--prefix", &value[..zero]),
+            None => (flag, &value[..]),
+        };
+        if value.is_empty() {
+            return format!("--{}", ALL_KEYS.name);
+        }
+        flags.push(format!("{flag} {}", shell_word(value)));
+    }
+    flags.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zero_byte_is_never_printed_as_an_exact_selection() {
+        for (selector, covering) in [
+            (Selector::Key("/app/user\0\0\x07".into()), "--exact-key a --prefix /app/user"),
+            (Selector::Prefix("/dir\0file/".into()), "--exact-key a --prefix /dir"),
+            (Selector::Key("\0first".into()), "--all-keys"),
+        ] {
+            let selection = Selection(vec![Selector::Key("a".into()), selector]);
+            assert_eq!((shell_words(&selection), &*covering_words(&selection)), (None, covering));
+        }
+    }
 }

@@ -1,12 +1,16 @@
 //! Finds out from the running cluster which of some known keys have been deleted since.
 //!
-//! It bisects the revisions for each such key. A watch from an old revision would make etcd 3.5 load its whole history.
+//! It bisects the revisions for each such key. A watch would have to transfer every value to show where the deletion of
+//! a Kubernetes object began.
+
+use std::collections::BTreeMap;
 
 use client::Client;
 use client::proto::mvccpb::KeyValue;
-use history::{Deletion, Keys, Scope, helm};
+use history::{Deletion, Keys, Position, Scope, helm};
 
 use super::cluster::Cluster;
+use super::later::Removal;
 use crate::commands::revert::live;
 use crate::failure::Failure;
 
@@ -59,6 +63,45 @@ impl Baseline {
         });
         Ok(deletions.collect())
     }
+}
+
+/// Returns the deletions that have ended with these removals, apart from those that are `known`.
+pub async fn further_deletions(
+    client: &Client,
+    scope: &Scope,
+    known: &[Deletion],
+    mut removals: Vec<Removal>,
+) -> Result<Vec<Deletion>, Failure> {
+    let mut by_key = BTreeMap::<_, Vec<_>>::new();
+    known.iter().for_each(|deletion| by_key.entry(&deletion.key).or_default().push(deletion));
+    let of_key = |removal: &Removal| by_key.get(&removal.key).map_or(&[][..], Vec::as_slice);
+    removals.retain(|removal| {
+        of_key(removal).iter().all(|one| one.ended != Some(Position::Revision(removal.revision)))
+    });
+
+    let wanted = Vec::from_iter(removals.iter().map(|removal| (removal.key.clone(), removal.revision - 1)));
+    let values =
+        live::unless_compacted(live::get_at(client, &wanted).await)?.ok_or_else(live::compacted_meanwhile)?;
+
+    let mut found = Vec::new();
+    for (removal, value) in removals.iter().zip(values) {
+        let Some(mut value) = value else { continue };
+        let lifetime = value.create_revision..=removal.revision;
+        if of_key(removal).iter().any(|one| !one.is_undone() && lifetime.contains(&one.began.number())) {
+            continue;
+        }
+
+        let mut began = removal.revision;
+        while scope.is_terminating(&value) {
+            let earlier =
+                live::unless_compacted(live::get_all(client, [&value.key], value.mod_revision - 1).await)?;
+            let Some((_, earlier)) = earlier.and_then(|mut keys| keys.pop_first()) else { break };
+            began = value.mod_revision;
+            value = earlier;
+        }
+        found.push(Deletion::new(scope, value, began, Some(removal.revision)));
+    }
+    Ok(found)
 }
 
 /// Gives a Helm record its value from before it was marked as uninstalling.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use client::Client;
 use client::proto::etcdserverpb as pb;
 use client::proto::mvccpb::KeyValue;
-use history::{Findings, Scope, Selection, Selector};
+use history::{Findings, Revisions, Scope, Selection, Selector};
 
 use crate::commands::revert::{failed, live};
 use crate::failure::Failure;
@@ -46,7 +46,27 @@ impl Cluster {
     }
 
     pub async fn is_compacted(&self) -> Result<bool, Failure> {
-        let request = pb::RangeRequest { count_only: true, revision: 1, ..client::Op::get(&self.readable) };
+        self.has_compacted(1).await
+    }
+
+    /// Returns the oldest of the revisions that the cluster can still read. It must have the last one.
+    pub async fn oldest_of(&self, Revisions { mut first, mut last }: Revisions) -> Result<i64, Failure> {
+        // Usually it has them all.
+        let mut tried = first;
+        while first < last {
+            if self.has_compacted(tried).await? {
+                first = tried + 1;
+            } else {
+                last = tried;
+            }
+            tried = first.midpoint(last);
+        }
+        Ok(last)
+    }
+
+    /// Returns whether the cluster cannot read at `revision`.
+    pub async fn has_compacted(&self, revision: i64) -> Result<bool, Failure> {
+        let request = pb::RangeRequest { count_only: true, revision, ..client::Op::get(&self.readable) };
         Ok(live::unless_compacted(self.settings.limited(&self.client).call(request).await)?.is_none())
     }
 

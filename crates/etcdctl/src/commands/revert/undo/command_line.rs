@@ -46,7 +46,7 @@ impl Sources {
 
     /// Returns a new search by the command `name`, which finds the saved snapshots itself.
     pub fn search_command(&self, name: &str, keys: &Selection) -> String {
-        format!("{} {}", self.start(name, self.wal()), selection::shell_words(keys))
+        format!("{} {}", self.start(name, self.wal()), selection::covering_words(keys))
     }
 
     /// Returns the start of the command `name`, with the user's connection and sources.
@@ -69,7 +69,7 @@ impl Sources {
     pub fn repeated(&self, query: &Query, wal_dir: Option<&Path>) -> String {
         let own = if self.command == "undo" { super::FLAGS } else { super::history::FLAGS };
         let own = Vec::from_iter(own.iter().map(|flag| flag.name).filter(|name| !UNDO_RULES.contains(name)));
-        let keys = selection::shell_words(&query.selection);
+        let keys = selection::covering_words(&query.selection);
         format!("{} {keys}{}{}", self.start(self.command, wal_dir), self.given(OTHERS), self.given(&own))
     }
 

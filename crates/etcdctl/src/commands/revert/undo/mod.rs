@@ -1,7 +1,8 @@
 //! `undo`, which is also `backup undo`, and [`history`](self::history).
 //!
-//! An undo is a [`Restoration`] of deleted keys, or a [`reversal`] of all changes in explicit revisions. Both get
-//! their old values once, and plan against the live state before the preview and again after the confirmation.
+//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions. Both get
+//! their old values once, and plan against the live state before the preview and again after the confirmation. Each
+//! plan follows its keys up to the present revision: see [`later`].
 
 pub mod arguments;
 mod baseline;
@@ -11,6 +12,7 @@ mod command_line;
 mod evidence;
 pub mod history;
 mod interruption;
+mod later;
 mod member_archive;
 mod next_steps;
 mod object_checks;
@@ -36,6 +38,7 @@ use etcdutl::offline::{history_output, selection};
 use gotext::json_writer::Object;
 use interruption::{interruption, unless_interrupted};
 use restoration::Restoration;
+use reversal::Reversal;
 use sources::Sources;
 
 use super::plan::{Controllers, Plan};
@@ -70,15 +73,12 @@ pub static FLAGS: &[FlagSpec] = &[
         "also restore keys that were deleted again, and objects that have lost their owner; with --revisions and without --deletes-only, discard later changes",
     ),
     FlagSpec::new("without-leases", Kind::Bool, "restore keys whose lease is gone as keys that never expire"),
-    FlagSpec::new(
-        "controllers-stopped",
-        Kind::Bool,
-        "confirm that the Kubernetes controllers are stopped; --yes requires it for more than 100 keys, or if no order of writing is safe",
-    ),
+    super::CONTROLLERS_STOPPED,
     super::DRY_RUN,
     super::YES,
 ];
 
+const LATER_GAP_WARNING: &str = "No source shows all later revisions, so these keys may have been written again, and then deleted on purpose.";
 const GAP_WARNING: &str = "The sources have a gap here. The old values may be outdated, newer keys may stay missing, \
     and keys that were rightly deleted in the gap return too.";
 
@@ -258,17 +258,21 @@ impl Undo {
 
     /// Returns the commands that write whatever this undo has not written yet.
     fn resume_commands(&self) -> Vec<String> {
-        if self.accepts_wal_values || self.chosen.is_empty() {
+        let choices = self.chosen.iter().map(|(keys, revisions)| choice_flags(keys, *revisions));
+        let choices = choices.collect::<Option<Vec<_>>>().unwrap_or_default();
+        if self.accepts_wal_values || choices.is_empty() {
             return vec![self.sources.repeated(&self.query, self.sources.wal())];
         }
 
         let mut undo = self.sources.undo_command();
         undo.extend(self.query.deletes_only.then_some(" --deletes-only"));
         undo += &self.sources.given(&["force", "controllers-stopped", "dry-run", "yes"]);
-        self.chosen
-            .iter()
-            .map(|(keys, revisions)| format!("{undo} {}", choice_flags(keys, *revisions)))
-            .collect()
+        choices.iter().map(|choice| format!("{undo} {choice}")).collect()
+    }
+
+    /// Returns whether a plan may include values from before a gap. On a terminal, [`Self::confirm`] asks about them.
+    fn may_cross_gaps(&self) -> bool {
+        self.sources.replay.allows_unverified || self.consent == Consent::Ask
     }
 
     async fn undo_revisions(&mut self, revisions: Revisions) -> Result<(), Failure> {
@@ -283,8 +287,8 @@ impl Undo {
             let mut restoration = Restoration::read(self, revisions).await?;
             self.carry_out(async |undo| restoration.plan(undo).await, revisions, None).await
         } else {
-            let states = reversal::read(self, revisions).await?;
-            self.carry_out(async |undo| reversal::plan(undo, revisions, &states).await, revisions, None).await
+            let mut reversal = Reversal::read(self, revisions).await?;
+            self.carry_out(async |undo| reversal.plan(undo).await, revisions, None).await
         }
     }
 
@@ -406,29 +410,19 @@ impl Undo {
             return Ok(self.consent != Consent::DryRun);
         }
 
-        if !plan.unverified.is_empty() && !self.accepts_wal_values {
+        let is_accepted = |key| match plan.unverified.contains(key) {
+            true => self.accepts_wal_values,
+            false => self.sources.replay.allows_unverified,
+        };
+        if !plan.unverified.iter().chain(plan.outdated.keys()).all(is_accepted) {
             assert!(self.consent == Consent::Ask, "--yes does not accept unverified values");
             if !self.consent.obtain("Do you accept the unverified values?").await? {
                 return Ok(false);
             }
         }
 
-        let mut question = "Continue?";
-        let advice = kubernetes::STOP_CONTROLLERS;
-        match (plan.controllers, self.consent) {
-            (Controllers::Unaffected, _) => {}
-            _ if self.are_controllers_stopped => {}
-            (_, Consent::Ask) => {
-                eprintln!("{advice}, and then answer.");
-                question = "Are the controllers stopped, and do you want to continue?";
-            }
-            (Controllers::MustStop, Consent::Given) => {
-                return Err(failed(format!(
-                    "nothing was written. {advice}, and then pass --controllers-stopped"
-                )));
-            }
-            _ => eprintln!("Warning: {advice}, and then pass --controllers-stopped."),
-        }
+        let question =
+            kubernetes::require_stopped_controllers(plan, self.consent, self.are_controllers_stopped)?;
         self.consent.obtain(&format!("{}. {question}", summary::intention(plan))).await
     }
 }

@@ -1,8 +1,7 @@
 //! Prints the commands for the old values that an undo of deletions leaves alone. None of them writes anything.
 
 use bytes::Bytes;
-use cli::text::shell_word;
-use etcdutl::offline::history_report::reversal_commands;
+use etcdutl::offline::history_report::{choice_flags, reversal_commands};
 use history::{Revisions, Selection, Selector};
 
 use super::Undo;
@@ -30,9 +29,8 @@ impl Undo {
             eprintln!("To see {what}:\n  {}", self.history_of(&names, revisions));
 
             let replacements = keys.iter().filter(|one| one.is_reversible).filter_map(|one| {
-                let key = shell_word(&one.key);
-                let revisions = one.revisions?;
-                Some(format!("{undo} --exact-key {key} --revisions {revisions} --force --dry-run"))
+                let key = Selection(vec![Selector::Key(one.key.clone())]);
+                Some(format!("{undo} {} --force --dry-run", choice_flags(&key, Some(one.revisions?))?))
             });
             self.print_commands(
                 "Writing one of them back DISCARDS the current value. To preview that:",

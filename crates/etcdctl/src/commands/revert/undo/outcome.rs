@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Each deleted key is counted once: as restored, skipped, present again, outside the revisions, or churn.
 //! - No key is deleted. A key that exists is written only to remove the marks of its deletion.
+//! - A key is re-created only if its history is known from its deletion until now, or the user accepts that it is not.
 //! - An unverified deletion only leads to the creation of a key.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use history::{Deletion, Deletions, Keys, Position, Revisions, Scope, escaped, fi
 use kubeobject::{Location, Owner, without_deletion_marks};
 use prefix_quota::is_rule_key;
 
+use super::later::LaterHistory;
 use super::{Undo, object_checks};
 use crate::commands::revert::plan::{Account, Alternative, Change, Outdated, Plan, Skip};
 
@@ -148,8 +150,15 @@ impl<'a> Choice<'a> {
         chosen.deletion.before.object.as_ref().and(self.scope.roots.locate(&chosen.deletion.key))
     }
 
-    pub fn plan(&self, now: &Keys, leases: &BTreeSet<i64>) -> Plan {
-        let decide = |chosen: &Chosen<'_>| self.decide(chosen, now.get(&chosen.value.key), leases);
+    pub fn plan(&self, now: &Keys, leases: &BTreeSet<i64>, later: &LaterHistory) -> Plan {
+        let crosses_gap =
+            |chosen: &Chosen<'_>| !now.contains_key(&chosen.value.key) && self.crosses_gap(chosen, later);
+        let decide = |chosen: &Chosen<'_>| match self.decide(chosen, now.get(&chosen.value.key), leases) {
+            Outcome::Write(_) if crosses_gap(chosen) && !self.undo.may_cross_gaps() => {
+                Outcome::Skipped(Skip::Unverified)
+            }
+            outcome => outcome,
+        };
         let mut outcomes = Vec::from_iter(self.keys.iter().map(decide));
         let afterwards = self.skip_orphans(&mut outcomes, now);
 
@@ -177,17 +186,22 @@ impl<'a> Choice<'a> {
                     account.different.push(key);
                 }
                 Outcome::Write(value) => {
+                    let mod_revision = now.get(&key).map_or(0, |kv| kv.mod_revision);
                     if chosen.deletion.is_unverified() {
                         assert!(!now.contains_key(&key), "an unverified value replaces no key");
                         plan.warnings.add("unverified", UNVERIFIED);
                         plan.unverified.insert(key.clone());
                     }
-                    if chosen.deletion.is_in_gap {
+                    if chosen.deletion.is_in_gap && mod_revision == 0 {
                         note_value_from_before_gap(chosen, &mut plan);
+                    } else if chosen.deletion.is_in_gap {
+                        plan.doubts.add("gap", super::GAP_WARNING);
+                    } else if crosses_gap(chosen) {
+                        plan.unchecked.add("later gap", super::LATER_GAP_WARNING);
+                        plan.outdated.insert(key.clone(), Outdated::Maybe);
                     }
                     object_checks::check_written(self, chosen, &value, now, &afterwards, &mut plan);
 
-                    let mod_revision = now.get(&key).map_or(0, |kv| kv.mod_revision);
                     let is_forced = chosen.is_deleted_again;
                     plan.changes.push(Change { key, then: Some(value), mod_revision, is_forced });
                 }
@@ -203,6 +217,13 @@ impl<'a> Choice<'a> {
         }
         object_checks::check_helm_records(self, &mut plan);
         Plan { account: Some(account), ..plan }
+    }
+
+    /// Returns whether a gap may hide a newer value of the key. A WAL's deletion needs a consent of its own.
+    fn crosses_gap(&self, Chosen { deletion, .. }: &Chosen<'_>, later: &LaterHistory) -> bool {
+        let removed = deletion.ended.map_or(later.sources_end + 1, Position::number);
+        let may_be_deleted_again = removed <= later.unknown_until && !self.undo.is_forced;
+        !deletion.is_unverified() && (deletion.is_in_gap || may_be_deleted_again)
     }
 
     /// Describes the value from before `mark`, or else the deleted value of a key that was created again.

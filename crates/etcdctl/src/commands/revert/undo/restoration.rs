@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use history::{Deletion, Deletions, Findings, Keys, Overwrites, Purpose, Revisions, Selector};
 
 use super::Undo;
-use super::baseline::Baseline;
+use super::baseline::{Baseline, further_deletions};
+use super::cluster::Cluster;
+use super::later::LaterHistory;
 use super::outcome::Choice;
 use crate::commands::revert::plan::Plan;
 use crate::commands::revert::{kubernetes, live};
@@ -21,6 +23,7 @@ pub struct Restoration {
     deletions: Deletions,
     /// The keys that may yet be deleted, because the accident can still be going on.
     endangered: Baseline,
+    later: LaterHistory,
     /// The revision after which only the effects of the chosen deletions are looked for.
     unchecked_after: Option<i64>,
     /// The sources may lack the changes before this revision.
@@ -86,6 +89,7 @@ impl Restoration {
             revisions,
             deletions: Deletions::new(scope.clone(), all),
             endangered,
+            later: LaterHistory::after(revision),
             unchecked_after: None,
             exact_from: if cluster.is_compacted().await? { revisions.first } else { 1 },
             doubts,
@@ -119,13 +123,13 @@ impl Restoration {
         };
         let endangered = Baseline { revision: known.last, keys };
         let exact_from = findings.journal.exact_from();
+        let later = LaterHistory::after_journal(&findings.journal);
         let deletions = findings.deletions;
-        Ok(Self { revisions, deletions, endangered, unchecked_after, exact_from, doubts, overwrites })
+        Ok(Self { revisions, deletions, endangered, later, unchecked_after, exact_from, doubts, overwrites })
     }
 
     pub async fn plan(&mut self, undo: &Undo) -> Result<Plan, Failure> {
-        let later = self.endangered.advance(&undo.cluster, &self.deletions.scope).await?;
-        self.deletions.extend(later);
+        self.catch_up(&undo.cluster).await?;
 
         let choice = Choice::new(undo, &self.deletions, self.revisions)?;
         let client = undo.cluster.client();
@@ -133,7 +137,7 @@ impl Restoration {
         now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
         let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
 
-        let mut plan = choice.plan(&now, &leases);
+        let mut plan = choice.plan(&now, &leases, &self.later);
         if choice.keys.is_empty() {
             plan.doubts.add("nothing", self.why_nothing_is_chosen());
         }
@@ -145,6 +149,22 @@ impl Restoration {
         }
         self.name_what_stays(&mut plan);
         Ok(plan)
+    }
+
+    /// Adds the deletions up to the present revision: those of the endangered keys, and any further ones of the chosen keys.
+    async fn catch_up(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+        let effects = self.endangered.advance(cluster, &self.deletions.scope).await?;
+        self.deletions.extend(effects);
+
+        let Deletions { scope, all } = &self.deletions;
+        let chosen =
+            all.iter().filter(|one| !one.grouping.is_churn && self.deletions.is_chosen(one, self.revisions));
+        let keys = BTreeSet::from_iter(chosen.map(|deletion| deletion.key.clone()));
+        let removals = self.later.advance(cluster, scope, &keys, self.endangered.revision).await?;
+
+        let further = further_deletions(&cluster.client(), scope, all, removals).await?;
+        self.deletions.extend(further);
+        Ok(())
     }
 
     fn why_nothing_is_chosen(&self) -> String {
@@ -194,7 +214,7 @@ impl Restoration {
         });
         for kind in scope.describe(BTreeSet::from_iter(locks.map(|lock| &lock.key))) {
             plan.warnings
-                .add("locks", format!("Taken for released locks, which only --exact-key restores: {kind}"));
+                .add("locks", format!("Taken for locks, which only --exact-key restores. Restart any client that still believes it holds one: {kind}"));
         }
     }
 }

@@ -170,9 +170,11 @@ impl Sources {
         let last_revision = match (query.revisions, &current) {
             (Some(wanted), _) if purpose != Purpose::Restore => wanted.last.min(header.revision),
             (_, Some(Ok(current))) => current.revision,
-            (Some(_), _) if is_undo => {
-                snapshots.iter().map(|file| file.revision).max().unwrap_or(header.revision)
-            }
+            // The cluster's own history, or else the archive, must show what became of the keys after the snapshots.
+            (Some(_), _) if is_undo => match snapshots.iter().map(|file| file.revision).max() {
+                Some(newest) if !cluster.has_compacted(newest).await? => newest,
+                _ => header.revision,
+            },
             _ => header.revision,
         };
         let member_archive = match archive {
