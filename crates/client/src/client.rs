@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use types::ProxyRules;
 
+use crate::advertised::CREDENTIALS_WITHHELD;
 use crate::connection::{Connection, Dial, Pool};
 use crate::encoded::{EncodedRequest, decode};
 use crate::endpoint::Endpoint;
@@ -99,6 +100,9 @@ pub struct Options {
     /// If this callback is set and an endpoint turns out to be a member's peer URL, the client connects to that
     /// member's client URL instead and calls the callback.
     pub on_peer_url: Option<PeerUrlHook>,
+    /// If this is set, the credentials are sent without TLS only to these endpoints, whatever `endpoints` later become.
+    #[doc(hidden)]
+    pub plaintext_endpoints: Option<Vec<String>>,
 }
 
 impl Options {
@@ -117,6 +121,7 @@ impl Options {
             credentials: Credentials::None,
             on_failure: None,
             on_peer_url: None,
+            plaintext_endpoints: None,
         }
     }
 
@@ -215,6 +220,14 @@ impl Client {
         if options.endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
+        options.endpoints = options.without_withheld(&options.endpoints);
+        if options.endpoints.is_empty() {
+            return Err(Error::Rpc {
+                code: Code::FailedPrecondition,
+                message: CREDENTIALS_WITHHELD.to_owned(),
+            });
+        }
+
         let send = options.max_send_bytes;
         let receive = options.max_receive_bytes;
         if receive > 0 && send > receive {
@@ -235,6 +248,8 @@ impl Client {
             tls: options.tls.clone(),
             default_tls: Arc::default(),
             on_peer_url: options.on_peer_url.clone(),
+            keeps_plaintext_on_host: options.credentials != Credentials::None
+                && options.plaintext_endpoints.is_some(),
             proxies: ProxyRules::from_variables(|name| std::env::var(name).ok()),
             asks_cluster_id: cluster_check == ClusterCheck::On,
         };
@@ -326,8 +341,9 @@ impl Client {
     /// endpoints receive no new calls. New connections run on the runtime on which the client was created.
     /// [`Client::endpoints`] continues to return the original list.
     pub fn set_endpoints(&self, endpoints: &[String]) {
+        let endpoints = self.shared.options.without_withheld(endpoints);
         if !endpoints.is_empty() {
-            self.shared.pool.replace(parse_endpoints(endpoints, &self.shared.options.server_name));
+            self.shared.pool.replace(parse_endpoints(&endpoints, &self.shared.options.server_name));
         }
     }
 

@@ -81,6 +81,8 @@ pub(crate) struct Dial {
     /// Replaces a missing `tls`. It is created on first use, because loading the system's CAs is slow.
     pub default_tls: Arc<OnceLock<Result<tls::Connector, String>>>,
     pub on_peer_url: Option<PeerUrlHook>,
+    /// Whether a peer URL leads to another host only with TLS.
+    pub keeps_plaintext_on_host: bool,
     pub proxies: ProxyRules,
     /// Whether each new connection is asked for its cluster ID.
     pub asks_cluster_id: bool,
@@ -776,6 +778,7 @@ pub(crate) mod tests {
             tls: None,
             default_tls: Arc::default(),
             on_peer_url: None,
+            keeps_plaintext_on_host: false,
             asks_cluster_id: false,
             proxies: ProxyRules::from_variables(|name| find(name).map(|(_, value)| value.clone())),
         }

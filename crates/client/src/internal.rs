@@ -4,6 +4,7 @@ pub mod http1;
 
 pub use tonic::Streaming;
 
+pub use crate::advertised::CREDENTIALS_WITHHELD;
 pub use crate::concurrency::election::Election;
 pub use crate::concurrency::mutex::Mutex;
 pub use crate::connection::{detect_death, dial};

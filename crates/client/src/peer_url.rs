@@ -44,7 +44,10 @@ pub(crate) async fn find_client_url(endpoint: &Endpoint, dial: &Dial) -> Result<
     let Some(members) = fetch_members(endpoint, dial).await.and_then(|body| parse_members(&body)) else {
         return Ok(None);
     };
-    client_url_of(&members, endpoint, endpoint.is_encrypted(dial.tls.is_some())).await.map(Some)
+    let url = client_url_of(&members, endpoint, endpoint.is_encrypted(dial.tls.is_some())).await?;
+
+    let must_stay = dial.keeps_plaintext_on_host && url.encryption != Encryption::Always;
+    Ok(Some(if must_stay { on_host_of(endpoint, &url) } else { url }))
 }
 
 async fn client_url_of(

@@ -69,6 +69,8 @@ pub struct Observed {
     pub now: i64,
     /// Every endpoint that was probed: first the given ones, then those that members advertise.
     pub endpoints: Vec<Endpoint>,
+    /// The IDs of the members that were not probed, because the credentials must not go to their URLs.
+    pub unasked: Vec<u64>,
     /// The peer ports that were probed.
     pub peer_ports: Vec<PeerPort>,
     /// The client certificate given with `--cert`.
@@ -531,6 +533,11 @@ impl Observed {
             Some(member) if !member.name.is_empty() => member.name.clone(),
             _ => format!("{id:x}"),
         }
+    }
+
+    /// Returns the names of the [`Self::unasked`] members.
+    pub fn unasked_names(&self) -> Vec<String> {
+        self.unasked.iter().map(|id| self.name(*id)).collect()
     }
 
     /// Returns the name of the member that responds at an endpoint or advertises it, or else the endpoint's URL.

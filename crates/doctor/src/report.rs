@@ -192,7 +192,13 @@ fn unseen(observed: &Observed, findings: &[Finding]) -> Vec<Unseen> {
         let name = observed.name(member.id);
         let endpoint = observed.endpoints.iter().find(|endpoint| member.is_at(endpoint));
         if !is_reported(&name) {
-            let why = endpoint.map_or_else(|| "it has no reachable client URL".to_owned(), Endpoint::reason);
+            let why = match endpoint {
+                Some(endpoint) => Endpoint::reason(endpoint),
+                None if observed.unasked.contains(&member.id) => {
+                    client::internal::CREDENTIALS_WITHHELD.to_owned()
+                }
+                None => "it has no reachable client URL".to_owned(),
+            };
             add(format!("member {name}"), Some(&why));
         }
     }

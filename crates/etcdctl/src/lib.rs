@@ -28,6 +28,7 @@ mod session;
 mod snapshot_target;
 mod table;
 mod v2;
+mod whole_cluster;
 
 use std::os::unix::ffi::OsStringExt as _;
 

@@ -15,6 +15,7 @@ use crate::commands::{Invocation, Run};
 use crate::failure::{BAD_CONNECTION, ERROR, Failure};
 use crate::log::{Field, Level, log};
 use crate::print::{self, Answer, OutputVersion, Printer};
+use crate::whole_cluster;
 use cli::Flags;
 pub use cli::terminal::ask;
 use cli::text::lossy;
@@ -40,6 +41,8 @@ pub struct Settings {
     pub explicit_timeout: bool,
     /// Whether each failed attempt is logged.
     verbose: bool,
+    /// The user's command with `--cluster`.
+    for_whole_cluster: String,
 }
 
 impl Settings {
@@ -53,6 +56,18 @@ impl Settings {
         let mut settings = self.clone();
         settings.options.endpoints = vec![endpoint.to_owned()];
         settings
+    }
+
+    /// Names the members that were not asked, because the credentials must not go to their URLs.
+    pub fn name_unasked(&self, members: &[String]) {
+        if !members.is_empty() {
+            advice::say(&format!(
+                "Not asked: {}. Their URLs do not use TLS and are not in --endpoints. To send the password or token there \
+                 unencrypted, run: {}",
+                members.join(", "),
+                self.for_whole_cluster
+            ));
+        }
     }
 
     /// Sets the logger name for failed calls.
@@ -131,6 +146,7 @@ impl Session {
 
     /// Builds the settings from the environment and the global flags.
     pub fn settings(&mut self) -> Result<Settings, Failure> {
+        let for_whole_cluster = whole_cluster::command(&self.invocation);
         self.read_environment();
         let flags = &self.invocation.flags;
         if flags.bool("debug") {
@@ -155,7 +171,13 @@ impl Session {
         };
         let bytes = |name| usize::try_from(flags.int(name)).unwrap_or(0);
         let verbose = flags.bool("debug") || client_log_is_wanted();
+        let plaintext_endpoints = match flags.given_bool(whole_cluster::FLAG.name) {
+            Some(true) => None,
+            // The subcommands of `endpoint` use the flag's endpoints even beside discovered ones.
+            _ => Some([endpoints.clone(), self.given_endpoints()].concat()),
+        };
         let options = Options {
+            plaintext_endpoints,
             dial_timeout: flags.duration("dial-timeout"),
             keepalive_time: flags.duration("keepalive-time"),
             keepalive_timeout: flags.duration("keepalive-timeout"),
@@ -176,6 +198,7 @@ impl Session {
             command_timeout: flags.duration("command-timeout"),
             explicit_timeout: flags.is_given("command-timeout"),
             verbose,
+            for_whole_cluster,
         })
     }
 

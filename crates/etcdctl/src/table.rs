@@ -423,6 +423,7 @@ pub static ROOT: Command = group(
                         FlagSpec::new("learner", Kind::Bool, "add the new member as a learner, which does not vote until it is promoted"),
                         FlagSpec::new("force", Kind::Bool, "replace the member even if it still responds, or if the other members have no quorum \
                             without it"),
+                        crate::whole_cluster::FLAG,
                     ]),
                 command("safe-to-stop", " <memberName> [options]", Run::MemberSafeToStop, "Checks whether a member can be stopped now")
                     .in_full()
@@ -510,7 +511,7 @@ pub static ROOT: Command = group(
                          Upstream etcd members store rules but do not enforce them. The command names such members, and exits\n\
                          with status 1 unless a member confirms that it enforces the rule.\n",
                     ),
-                command("list", "", Run::QuotaList, "Lists the quota rules with their current use").exactly(0),
+                command("list", "", Run::QuotaList, "Lists the quota rules with their current use").flags(&[crate::whole_cluster::FLAG]).exactly(0),
                 command("delete", " <prefix>", Run::QuotaDelete, "Deletes the quota rule for a prefix, and keeps the keys under it")
                     .exactly(1),
             ],

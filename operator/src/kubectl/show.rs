@@ -147,7 +147,10 @@ pub(super) async fn doctor(session: &Session, name: &str) -> anyhow::Result<()> 
             // Pass the password through stdin, because arguments appear in process lists and audit logs.
             let (reader, mut writer) = std::io::pipe()?;
             writer.write_all(&password)?;
-            let script = "IFS= read -r ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD; exec /usr/local/bin/etcdctl --user root doctor --write-out=json";
+            // The doctor runs inside the cluster, so it may ask all members. During an upgrade, it may not know the flag yet.
+            let script = "IFS= read -r ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD; \
+                case $(/usr/local/bin/etcdctl doctor --help) in *--cluster\\ *) set -- --cluster;; esac; \
+                exec /usr/local/bin/etcdctl --user root doctor --write-out=json \"$@\"";
             command.args(["--stdin", "--", "/bin/sh", "-c", script]).stdin(reader)
         }
     };

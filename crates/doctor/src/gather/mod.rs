@@ -16,6 +16,7 @@ mod state;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use client::internal::CREDENTIALS_WITHHELD;
 use client::proto::etcdserverpb as pb;
 use client::{Client, Credentials, Options};
 use tokio::task::JoinSet;
@@ -24,7 +25,8 @@ use tokio::time::Instant;
 use crate::cause::Section;
 use crate::metrics::{Metrics, Samples};
 use crate::observed::{
-    Certificate, Endpoint, HASH_ON_REQUEST, Hash, Observed, PeerPort, Seen, is_from_learner, same_address,
+    Certificate, Endpoint, HASH_ON_REQUEST, Hash, Member, Observed, PeerPort, Seen, is_from_learner,
+    same_address,
 };
 use crate::report::Choice;
 
@@ -88,6 +90,10 @@ impl Access {
             Credentials::None => Ok(urls.to_vec()),
             _ => self.options.safe_urls(urls),
         }
+    }
+
+    fn must_not_ask(&self, member: &Member) -> bool {
+        self.safe_urls(&member.client_urls).is_err_and(|reason| reason == CREDENTIALS_WITHHELD)
     }
 
     /// Returns a client for one endpoint. A learner accepts no password, so it gets a token from the other given endpoints.
@@ -175,7 +181,14 @@ async fn first_pass(access: &Arc<Access>, scope: Scope) -> Observed {
         "" => Seen::default(),
         file => client::tls::CertificateInfo::of_file(file).map(Certificate::from).into(),
     };
-    Observed { now, endpoints, own_certificate, keeper: host::service_manager(), ..Observed::default() }
+    let observed =
+        Observed { now, endpoints, own_certificate, keeper: host::service_manager(), ..Observed::default() };
+
+    let is_unasked = |member: &&Member| {
+        access.must_not_ask(member) && !observed.endpoints.iter().any(|endpoint| member.is_at(endpoint))
+    };
+    let unasked = observed.roster().iter().filter(is_unasked).map(|member| member.id).collect();
+    Observed { unasked, ..observed }
 }
 
 impl From<client::tls::CertificateInfo> for Certificate {
@@ -296,7 +309,9 @@ where
     }
     while let Some(probed) = probes.join_next().await {
         let (index, endpoint) = probed.expect("the probe of an endpoint has failed");
-        for member in endpoint.members.known().into_iter().flatten() {
+        for member in
+            endpoint.members.known().into_iter().flatten().filter(|member| !access.must_not_ask(member))
+        {
             // If a member has no safe URL, its other URLs are probed without credentials, and the report says why.
             let urls = access.safe_urls(&member.client_urls).unwrap_or_else(|_| member.client_urls.clone());
             urls.iter().for_each(|url| ask(&mut probes, url, Some(member.id)));

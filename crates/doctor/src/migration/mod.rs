@@ -82,6 +82,9 @@ pub struct Status {
     /// The etcd release to run beside retcd, if a member runs an older one.
     recommended_etcd: Option<String>,
     blockers: Vec<Obstacle>,
+    /// The names of the members that must not receive the credentials.
+    #[serde(skip)]
+    pub unasked: Vec<String>,
 }
 
 /// Examines the cluster once.
@@ -108,6 +111,7 @@ impl Status {
         let version = cluster.version().filter(|version| version.minor > 0);
 
         let mut status = Self {
+            unasked: observed.unasked_names(),
             safe: false,
             complete: false,
             target: if goal.is_rollback { Product::Etcd } else { Product::Retcd },

@@ -112,6 +112,9 @@ impl Observed {
     }
 
     fn contact(&self, member: &observed::Member) -> Contact {
+        if self.unasked.contains(&member.id) && self.runs(member) {
+            return Contact::Hidden(client::internal::CREDENTIALS_WITHHELD.to_owned());
+        }
         let Some(endpoint) = self.endpoint_of(member) else {
             return match member.client_urls.is_empty() {
                 true => Contact::Silent("it has never started".to_owned()),

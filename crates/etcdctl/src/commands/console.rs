@@ -20,6 +20,7 @@ const ADDRESS: &str = "127.0.0.1:2400";
 
 /// The flags of `console`.
 pub static FLAGS: &[FlagSpec] = &[
+    crate::whole_cluster::FLAG,
     FlagSpec::new("listen", Kind::Text, "address to serve the console on, as host:port; port 0 selects a free port. Without this flag, the next free port is used if the default is taken")
         .default(ADDRESS),
     FlagSpec::path("listen-cert", "TLS certificate of the console (PEM file); required if --listen is not a loopback address"),

@@ -15,6 +15,7 @@ use crate::table::GLOBAL;
 
 /// The flags of `doctor`.
 pub static FLAGS: &[FlagSpec] = &[
+    crate::whole_cluster::FLAG,
     FlagSpec::new("list", Kind::Bool, "list the codes of all problems that the doctor checks for, and exit"),
     FlagSpec::new(
         "explain",
@@ -104,7 +105,7 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
     let access = Access {
         tls: tls_files(session.flags()),
         patience: if settings.explicit_timeout { settings.command_timeout } else { REQUEST_TIMEOUT },
-        options: settings.options,
+        options: settings.options.clone(),
     };
     let bundle = session.flags().text("bundle");
     // Open the file first, so that an unwritable path is reported before a long observation.
@@ -121,6 +122,7 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
         }
     };
     write_stdout(shown.as_bytes());
+    settings.name_unasked(&observed.unasked_names());
     if let Some(bundle) = bundle {
         bundle.save(&text::bundle(&report, &observed))?;
     }

@@ -19,6 +19,7 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new("rollback", Kind::Bool, "guide the rollback from retcd to etcd"),
     safety::ALLOW_DOWNTIME,
     safety::ALLOW_UNKNOWN,
+    crate::whole_cluster::FLAG,
     FlagSpec::new("allow-uncompared", Kind::Bool, "accept that the members' data have not been compared"),
     FlagSpec::new(
         "allow-old-etcd",
@@ -44,5 +45,6 @@ pub async fn status(session: &mut Session) -> Result<(), Failure> {
 
     let status = check.repeat(async || migration::check(&check.access, &goal).await, Status::awaited).await;
     write_stdout(if check.is_json { status.json() } else { status.to_string() }.as_bytes());
+    check.settings.name_unasked(&status.unasked);
     safety::exit_status(status.safe, status.members.len())
 }

@@ -51,6 +51,7 @@ pub async fn make_mirror(session: &mut Session) -> Result<(), Failure> {
     )?;
     let settings = session.settings()?;
     let options = Options {
+        plaintext_endpoints: Some(vec![endpoint.clone()]),
         endpoints: vec![endpoint],
         tls,
         server_name: String::new(),

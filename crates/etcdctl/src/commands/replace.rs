@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use cli::progress::Watched;
 use cli::text::{printable, shell_word};
+use client::internal::CREDENTIALS_WITHHELD;
 use client::proto::etcdserverpb as pb;
 use client::{Client, Code};
 use tokio::task::JoinSet;
@@ -108,6 +109,13 @@ struct Responses {
 }
 
 async fn ask_members(settings: &Settings, members: &[pb::Member]) -> Result<Responses, Failure> {
+    let is_withheld = |member: &&pb::Member| {
+        settings.options.safe_urls(&member.client_ur_ls).is_err_and(|reason| reason == CREDENTIALS_WITHHELD)
+    };
+    settings.name_unasked(&Vec::from_iter(
+        members.iter().filter(is_withheld).map(|member| printable(&member.name)),
+    ));
+
     let mut asked = JoinSet::new();
     for member in members {
         let urls = settings.options.safe_urls(&member.client_ur_ls).map_err(|reason| {

@@ -22,6 +22,7 @@ pub static FLAGS: &[FlagSpec] = &[
     .choices(&["restart", "replace", "nothing"]),
     safety::ALLOW_DOWNTIME,
     safety::ALLOW_UNKNOWN,
+    crate::whole_cluster::FLAG,
 ];
 
 pub async fn safe_to_stop(session: &mut Session) -> Result<(), Failure> {
@@ -66,6 +67,7 @@ pub async fn safe_to_stop(session: &mut Session) -> Result<(), Failure> {
         unchecked.iter().for_each(|text| say(format!("Not checked: {text}")));
         say(format!("It is {} to stop {}.", if is_safe { "safe" } else { "NOT safe" }, name.escape_debug()));
     }
+    check.settings.name_unasked(&observed.unasked_names());
     safety::exit_status(is_safe, cluster.members.len())
 }
 

@@ -9,7 +9,7 @@ use doctor::state::{Fact, Risks};
 use super::doctor::{require_endpoints, tls_files};
 use crate::failure::{BAD_CONNECTION, BAD_FEATURE, ERROR, Failure};
 use crate::print::Format;
-use crate::session::Session;
+use crate::session::{Session, Settings};
 
 /// The pause between two checks starts at the first value, and doubles up to the second.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -35,6 +35,7 @@ pub const ALLOW_UNKNOWN: FlagSpec = FlagSpec::new(
 
 /// The settings of a safety check.
 pub struct Check {
+    pub settings: Settings,
     pub access: Access,
     pub risks: Risks,
     pub is_json: bool,
@@ -64,13 +65,14 @@ impl Check {
 
         Ok(Self {
             access: Access {
-                options: settings.options,
+                options: settings.options.clone(),
                 tls: tls_files(flags),
                 patience: settings.command_timeout,
             },
             risks: Risks { downtime: flags.bool("allow-downtime"), unknown },
             is_json: format == Format::Json,
             timeout: if flags.bool("wait") { flags.duration("wait-timeout") } else { Duration::ZERO },
+            settings,
         })
     }
 

@@ -4,6 +4,7 @@
 //! said to ignore rules only if it was identified at such a URL, because a gRPC proxy also lacks the RPC. Learners
 //! are left out, because they accept no writes.
 
+use client::internal::CREDENTIALS_WITHHELD;
 use client::proto::etcdserverpb as pb;
 use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse, TopSpaceRequest};
 use client::{Client, Code, Error};
@@ -66,6 +67,12 @@ impl Members {
 
     pub fn all_ignore(&self) -> bool {
         self.all.iter().all(|member| matches!(member.answer, Answer::Ignores))
+    }
+
+    /// Returns the names of the members that must not receive the credentials.
+    pub fn unasked(&self) -> Vec<String> {
+        let is_unasked = |member: &&Member| matches!(&member.answer, Answer::Unknown(reason) if reason == CREDENTIALS_WITHHELD);
+        self.all.iter().filter(is_unasked).map(|member| cli::text::printable(&member.name)).collect()
     }
 
     /// Returns a warning for each member that does not enforce rules, or may not.

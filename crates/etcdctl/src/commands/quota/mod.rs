@@ -27,6 +27,7 @@ use crate::print::{Format, say};
 use crate::session::{Session, Settings};
 
 pub const SET_FLAGS: &[FlagSpec] = &[
+    crate::whole_cluster::FLAG,
     FlagSpec::new("max-keys", Kind::Text, "maximum number of keys; 0 allows none (default: no limit)"),
     FlagSpec::new(
         "max-bytes",
@@ -129,6 +130,7 @@ pub async fn list(session: &mut Session) -> Result<(), Failure> {
     let (settings, client) = session.open().await?;
     let format = format(&settings)?;
     let members = Members::ask(&settings, &client).await?;
+    settings.name_unasked(&members.unasked());
     let listing = match members.listing() {
         Some(listing) => listing,
         None => Listing::from_keys(&settings.limited(&client).call(all_rules()).await?.kvs),
@@ -301,7 +303,9 @@ async fn counted(settings: &Settings, client: &Client, rule: &Rule) -> Result<Me
     {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Members::ask(settings, client).await
+    let members = Members::ask(settings, client).await?;
+    settings.name_unasked(&members.unasked());
+    Ok(members)
 }
 
 /// Returns the shell command that deletes a rule key, as a member reports it.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
+use client::internal::CREDENTIALS_WITHHELD;
 use top::{Cluster, Column, Grouping, Query, Report};
 
 use super::doctor::require_endpoints;
@@ -25,6 +26,7 @@ const MAX_WINDOW: Duration = Duration::from_secs(300);
 
 /// The flags of `top`.
 pub static FLAGS: &[FlagSpec] = &[
+    crate::whole_cluster::FLAG,
     FlagSpec::new("by", Kind::Text, "what a row stands for: prefix, namespace, user, client or call")
         .default("prefix")
         .choices(&Grouping::NAMES),
@@ -108,11 +110,13 @@ pub async fn top(session: &mut Session) -> Result<(), Failure> {
         return Err(Failure::new(BAD_FEATURE, "top supports only the output formats simple, table and json"));
     }
     let timeout = if settings.explicit_timeout { settings.command_timeout } else { REQUEST_TIMEOUT };
-    let cluster = Cluster::new(settings.options, timeout);
+    let cluster = Cluster::new(settings.options.clone(), timeout);
     let has_screen =
         std::io::stdout().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
     let is_live = has_screen && format != Format::Json && !session.flags().bool("once");
     let mut report = cluster.report(view.query(!is_live)).await;
+    let unasked = report.missing.iter().filter(|missing| missing.reason == CREDENTIALS_WITHHELD);
+    settings.name_unasked(&Vec::from_iter(unasked.map(|missing| missing.member.clone())));
     require_a_member(&report)?;
     if is_live {
         return live::run(&cluster, view, report).await;
