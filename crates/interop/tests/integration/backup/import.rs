@@ -104,12 +104,9 @@ fn a_wal_of_another_history_leaves_a_gap() -> anyhow::Result<()> {
         &place.expect(2, "history --prefix=a/ --deletes-only")?,
         "deleted a/1 between revisions 4 and 6",
     );
-    let undone = expect(
-        &member,
-        0,
-        &format!("backup undo --archive={} --exact-key=a/1 --revisions=4-6 --yes", place.url),
-    )?;
-    assert_has(&undone, "may be outdated");
+    let undo = format!("backup undo --archive={} --exact-key=a/1 --revisions=4-6 --yes", place.url);
+    assert_has(&expect(&member, 2, &undo)?, "! a/1   skipped: a gap may hide");
+    assert_has(&expect(&member, 0, &format!("{undo} --allow-unverified"))?, "may be outdated");
     assert_eq!(expect(&member, 0, "get a/1 --print-value-only")?, "old\n");
 
     // This key may have been written after the deletion.
@@ -177,11 +174,14 @@ fn damage_in_the_files_of_a_dead_member_is_reported() -> anyhow::Result<()> {
 
     let wal = member.data_dir().join("member/wal/0000000000000000-0000000000000000.wal");
     erase(&wal, "only-in-the-wal", 2048)?;
-    assert_has(&import(&Place::directory()?, 2, [&nightly, &db], &member)?, "damaged after entry");
+    let place = Place::directory()?;
+    assert_has(&import(&place, 1, [&nightly, &db], &member)?, "after revision 3, pass --allow-damaged-wal");
+    let accepted = format!("{db} --allow-damaged-wal");
+    assert_has(&import(&place, 2, [&nightly, &accepted], &member)?, "damaged after entry");
 
     let zeros = std::fs::read(&wal)?.windows(2048).position(|bytes| bytes == [0; 2048]).unwrap_or_default();
     std::fs::File::options().write(true).open(&wal)?.set_len(zeros as u64)?;
-    assert_has(&import(&Place::directory()?, 2, [&nightly, &db], &member)?, "damaged after entry");
+    assert_has(&import(&Place::directory()?, 1, [&nightly, &db], &member)?, "damaged after entry");
 
     erase(Path::new(&db), "in-the-database", 2)?;
     assert_has(&import(&Place::directory()?, 1, [&nightly, &db], &member)?, "may be damaged");

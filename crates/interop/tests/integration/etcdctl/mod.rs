@@ -4,5 +4,6 @@ mod commands;
 mod output_formats;
 mod output_of_3_5;
 mod top;
+mod tunnels;
 mod usage_errors;
 mod watch_mirror_check;

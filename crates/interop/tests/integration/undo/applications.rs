@@ -1,14 +1,12 @@
-//! An undo keeps what Kubernetes' watches, Helm and the users of locks rely on.
+//! An undo keeps what Kubernetes' watches and Helm rely on.
 
 use anyhow::ensure;
 use interop::cluster::write_key;
-use interop::member::Member;
-use interop::programs::oracle;
 use serde_json::json;
 
-use crate::backup::{assert_has, expect, facts, with_client};
+use crate::backup::{assert_has, expect, facts};
 use crate::undo::kubernetes::{DEFINITION, Objects};
-use crate::undo::sources::{commands, run_all, search};
+use crate::undo::sources::commands;
 
 #[test]
 fn each_object_of_a_resource_gets_its_own_revision() -> anyhow::Result<()> {
@@ -99,34 +97,6 @@ fn a_helm_release_that_stays_marked_is_named_with_its_repair() -> anyhow::Result
     objects.undo(0, from_live_history)?;
     expect(&objects.member, 0, "compaction 11")?;
     assert_has(&objects.undo(2, from_live_history)?, "helm rollback --namespace shop web 1");
-    Ok(())
-}
-
-#[test]
-fn a_released_lock_returns_only_if_it_is_named() -> anyhow::Result<()> {
-    let member = Member::start(&oracle(), &[])?;
-    with_client(&member, async |client| {
-        Ok(client.call(client::proto::etcdserverpb::LeaseGrantRequest { id: 0xabc, ttl: 1000 }).await?)
-    })?;
-    run_all(
-        &member,
-        "put a/data 1 --lease=abc; put a/leader/abc me --lease=abc; del a/data; del a/leader/abc",
-    )?;
-
-    let found = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
-    assert_has(&expect(&member, 0, &found[0])?, "Restored 1 key. Ordinary churn: 1.");
-    for (code, command) in [
-        (0, "undo --revisions=4-5 --deletes-only"),
-        (2, "undo --revisions=4-5"),
-        (0, "backup revert --to-revision=3"),
-    ] {
-        assert_has(&expect(&member, code, &format!("{command} --prefix=a/ --yes"))?, "released lock");
-    }
-    assert_eq!(expect(&member, 0, "get a/leader/abc")?, "");
-    assert_has(
-        &expect(&member, 0, "undo a/leader/abc --deletes-only --revisions=5 --yes")?,
-        "Restored 1 key",
-    );
     Ok(())
 }
 

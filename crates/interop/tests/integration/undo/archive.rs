@@ -44,7 +44,7 @@ fn every_source_gives_the_same_undo_and_later_writes_stay() -> anyhow::Result<()
         &undo(2, "--yes")?,
         "Restored 2 keys, deleted 1, skipped 2. To reverse this, preview an undo of --revisions 12.",
     );
-    assert_has(&undo(2, "--yes --without-leases")?, "Restored 1 key, skipped 1.");
+    assert_has(&undo(2, "--yes --without-leases --exact-key=a/leased")?, "Restored 1 key, skipped 1.");
     assert_eq!(expect(&member, 0, "get a c --print-value-only")?, "good\nlater\ngood\ngood\nother\n");
     assert_has(&undo(0, "--yes --without-leases --force")?, "~ a/2   discards a later change");
 
@@ -111,7 +111,9 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() -> anyhow::Result<(
     expect(&member, 0, "del /registry/namespaces/shop")?;
     assert_eq!(facts(&member)?.revision, 108, "a refused undo writes nothing");
 
-    assert_has(&undo(0, "--revisions=103-106 --controllers-stopped")?, "Restored 101 keys");
+    // The namespace was deleted again.
+    assert_has(&undo(1, "--revisions=103-106 --controllers-stopped")?, "would not be restored");
+    assert_has(&undo(0, "--revisions=103-106 --controllers-stopped --force")?, "Restored 101 keys");
     let namespaces = expect(&member, 0, "get /registry/namespaces/ --prefix")?;
     ensure!(
         namespaces.contains(&object("first", false)) && namespaces.contains("shop-staging"),

@@ -111,7 +111,9 @@ fn a_gap_after_an_earlier_snapshot_is_a_problem_only_if_its_period_was_requested
     for line in ["history --prefix=a/ --revisions=3-8", &format!("{SEARCH} {earlier}")] {
         assert_has(&search(&member, 2, line)?, "INCOMPLETE: revisions 5-6 are missing");
     }
-    assert_has(&expect(&member, 2, &commands(&search(&member, 0, SEARCH)?)[1])?, "Restored 1 key");
+    let older = &commands(&search(&member, 0, SEARCH)?)[1];
+    assert_has(&expect(&member, 2, older)?, "Nothing was restored: skipped 1 key");
+    assert_has(&expect(&member, 2, &format!("{older} --allow-unverified"))?, "Restored 1 key");
     Ok(())
 }
 

@@ -259,7 +259,11 @@ fn a_terminating_value_outranks_one_from_before_a_gap() -> anyhow::Result<()> {
     expect(&objects.member, 0, "compaction 6")?;
     objects.delete(&[key])?;
 
-    let found = search(&objects.member, 2, &format!("undo --all-keys --dry-run --snapshot={nightly}"))?;
+    let found = search(
+        &objects.member,
+        2,
+        &format!("undo --all-keys --dry-run --snapshot={nightly} --allow-unverified"),
+    )?;
     objects.undo(2, &commands(&found)[0])?;
     let stored = objects.stored(key)?;
     ensure!(stored.contains("today") && !stored.contains("deletionTimestamp"), "{stored}");
@@ -299,5 +303,19 @@ fn a_preview_does_not_list_the_keys_of_other_namespaces() -> anyhow::Result<()> 
     }
     let sent = objects.member.metric("etcd_network_client_grpc_sent_bytes_total")?;
     ensure!(sent < 100_000.0, "{sent} bytes");
+    Ok(())
+}
+
+#[test]
+fn a_revert_requires_stopped_controllers_as_an_undo_does() -> anyhow::Result<()> {
+    let mut objects = Objects::start("/registry/")?;
+    objects.create(&["secrets/shop/a"], None)?;
+    objects.request_deletion("namespaces/shop")?;
+    objects.delete(&["secrets/shop/a"])?;
+
+    let revert = "backup revert --prefix=/registry/ --to-revision=4 --yes";
+    assert_has(&expect(&objects.member, 1, revert)?, "--controllers-stopped");
+    assert_eq!(facts(&objects.member)?.revision, 6);
+    assert_has(&objects.undo(0, revert)?, "Reverted 2 keys");
     Ok(())
 }

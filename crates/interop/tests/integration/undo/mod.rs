@@ -5,6 +5,8 @@ mod archive;
 mod incidents;
 mod kept_snapshots;
 mod kubernetes;
+mod later_deletions;
+mod locks;
 mod marks;
 mod output;
 mod sources;

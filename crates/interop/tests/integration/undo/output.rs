@@ -4,11 +4,12 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
+use interop::cluster::write_key;
 use interop::member::Member;
 use interop::programs::{oracle, retcd_binary};
 
 use crate::backup::{assert_has, expect, with_client};
-use crate::undo::sources::{run_all, scratch_files, search, values};
+use crate::undo::sources::{commands, run_all, run_history, scratch_files, search, values};
 use crate::undo::wal::{compact, member_with_short_wal};
 
 const SCREEN_LINES: usize = 50;
@@ -67,6 +68,33 @@ fn printed_commands_begin_as_the_tool_was_invoked() -> anyhow::Result<()> {
 
     assert_has(&shell("'my tools/etcdctl' get a --rev 99")?, "`'my tools/etcdctl' endpoint status");
     assert_has(&shell("SUDO_USER=me 'my tools/etcdutl' undo")?, "use: sudo 'my tools/etcdctl' undo");
+    Ok(())
+}
+
+/// A shell cuts a word at a zero byte, so a command for such a key would select another.
+#[test]
+fn no_printed_command_names_a_key_with_a_zero_byte() -> anyhow::Result<()> {
+    let member = Member::start(&oracle(), &[])?;
+    let [kept, marked, overwritten] = ["a/dir\0kept", "a/dir\0marked", "a/dir\0overwritten"];
+    for key in ["a/dir", kept, marked, overwritten] {
+        write_key(&member, key, "original")?;
+    }
+    write_key(&member, overwritten, "wrong")?;
+    write_key(&member, marked, "dropping")?;
+    with_client(&member, async |client| {
+        for key in [kept, marked] {
+            client.call(client::Op::delete(key)).await?;
+        }
+        Ok(())
+    })?;
+    write_key(&member, kept, "again")?;
+
+    let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
+    let undone = expect(&member, 2, &commands(&found)[0])?;
+    for printed in [&found, &undone] {
+        ensure!(!printed.contains("--exact-key"), "{printed}");
+    }
+    assert_has(&run_history(&member, 0, &undone)?, "-original");
     Ok(())
 }
 

@@ -193,7 +193,8 @@ fn snapshots_and_a_wal_are_joined() -> anyhow::Result<()> {
 
     let exact = "+ a/1\n+ a/2\n";
     for (sources, search_code, undo_code, preview) in [
-        (nightly.clone(), 2, 2, "+ a/0   may be outdated\n+ a/1   may be outdated\n"),
+        (nightly.clone(), 2, 2, "! a/0   skipped: a gap may hide"),
+        (format!("{nightly} --allow-unverified"), 2, 2, "+ a/0   may be outdated\n+ a/1   may be outdated\n"),
         (noon.clone(), 0, 0, exact),
         (format!("{noon} {nightly}"), 2, 0, exact),
         (format!("{nightly} {wal}"), 0, 0, exact),
@@ -320,13 +321,12 @@ fn a_user_without_root_undoes_from_the_live_history() -> anyhow::Result<()> {
 
     assert_has(&search(&member, 1, "--user=app:hunter2 undo --prefix=a/ --dry-run")?, "needs the root role");
     assert_has(&search(&member, 0, "--user=root:r undo --prefix=a/ --dry-run")?, " --user=root ");
-    for command in
-        ["undo --revisions=4", "undo --revisions=4 --deletes-only", "backup revert --to-revision=3"]
-    {
-        assert_has(
-            &expect(&member, 0, &format!("--user=app:hunter2 {command} --prefix=a/ --dry-run"))?,
-            "+ a/1",
-        );
+    for (command, row) in [
+        ("undo --revisions=4 --exact-key=a/1", "+ a/1"),
+        ("undo --revisions=4 --deletes-only --prefix=a/", "+ a/1"),
+        ("backup revert --to-revision=3 --prefix=a/", "! a/1"),
+    ] {
+        assert_has(&expect(&member, 0, &format!("--user=app:hunter2 {command} --dry-run"))?, row);
     }
     Ok(())
 }
