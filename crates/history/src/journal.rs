@@ -12,7 +12,7 @@ use types::{LeaseId, RecordKey};
 use crate::fingerprint::Fingerprint;
 use crate::segment::{Edit, Entry, Reader, Segment, Source, State};
 use crate::trust::{self, Agreement};
-use crate::{Cause, Error, Revisions, Snapshot, When};
+use crate::{Cause, Error, Revisions, Snapshot};
 
 /// Revisions that the journal lacks: a gap, or those before its start.
 #[derive(Clone)]

@@ -55,36 +55,54 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![12 => write(), 1 => Just(Step::Compact), 2 => Just(Step::FullBackup)]
 }
 
+/// A history, and the values of the filters.
+#[derive(Debug)]
+struct Case {
+    archived: Vec<Step>,
+    not_uploaded: Vec<Step>,
+    bounds: [prop::sample::Index; 4],
+}
+
+fn case() -> impl Strategy<Value = Case> {
+    let bounds = prop::array::uniform4(any::<prop::sample::Index>());
+    (prop::collection::vec(step(), 10..20), prop::collection::vec(write(), 0..3), bounds)
+        .prop_map(|(archived, not_uploaded, bounds)| Case { archived, not_uploaded, bounds })
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 6, max_shrink_iters: 0, ..super::config() })]
+    // A search restores several databases, so the combinations are dealt out to the histories.
+    #![proptest_config(ProptestConfig { cases: 1, max_shrink_iters: 0, ..super::config() })]
 
     #[test]
-    fn each_combination_of_filters_lists_exactly_the_matching_changes(
-        archived in prop::collection::vec(step(), 10..20),
-        not_uploaded in prop::collection::vec(write(), 0..3),
-        bounds in prop::array::uniform4(any::<prop::sample::Index>()),
-        is_named: bool,
-    ) {
-        let cluster = Cluster::play(&archived, &not_uploaded);
-        let last_index = cluster.member.index() as usize;
-        let mut times = [bounds[0], bounds[1]].map(|bound| time_of(1 + bound.index(last_index) as u64));
-        let mut revisions = [bounds[2], bounds[3]].map(|bound| 1 + bound.index(cluster.current.revision as usize) as i64);
-        times.sort();
-        revisions.sort_unstable();
-
-        for combination in 0..1 << 6 {
-            let has = |filter: u32| combination & (1 << filter) != 0;
-            let selector = if has(0) { Selector::Key("/a".into()) } else { Selector::Prefix("/".into()) };
-            let query = Query {
-                selection: Selection(vec![selector]),
-                revisions: has(1).then_some(Revisions { first: revisions[0], last: revisions[1] }),
-                since: has(2).then_some(times[0]),
-                until: has(3).then_some(times[1]),
-                user: has(4).then(|| "bob".to_owned()),
-                deletes_only: has(5),
-            };
-            cluster.check(&query, is_named, &format!("filters {combination:06b}, {times:?}, {revisions:?}"));
+    fn each_combination_of_filters_lists_exactly_the_matching_changes(cases in prop::collection::vec(case(), 5)) {
+        for (number, case) in cases.iter().enumerate() {
+            check_combinations(case, (number..1 << 6).step_by(cases.len()), number % 2 == 0);
         }
+    }
+}
+
+/// Each bit of a combination stands for a filter.
+fn check_combinations(case: &Case, combinations: impl Iterator<Item = usize>, is_named: bool) {
+    let cluster = Cluster::play(&case.archived, &case.not_uploaded);
+    let [since, until, first, last] = case.bounds;
+    let mut times =
+        [since, until].map(|bound| time_of(1 + bound.index(cluster.member.index() as usize) as u64));
+    let mut revisions = [first, last].map(|bound| 1 + bound.index(cluster.current.revision as usize) as i64);
+    times.sort();
+    revisions.sort_unstable();
+
+    for combination in combinations {
+        let has = |filter: u32| combination & (1 << filter) != 0;
+        let selector = if has(0) { Selector::Key("/a".into()) } else { Selector::Prefix("/".into()) };
+        let query = Query {
+            selection: Selection(vec![selector]),
+            revisions: has(1).then_some(Revisions { first: revisions[0], last: revisions[1] }),
+            since: has(2).then_some(times[0]),
+            until: has(3).then_some(times[1]),
+            user: has(4).then(|| "bob".to_owned()),
+            deletes_only: has(5),
+        };
+        cluster.check(&query, is_named, &format!("filters {combination:06b}, {times:?}, {revisions:?}"));
     }
 }
 

@@ -31,14 +31,14 @@ fn a_password_reaches_other_members_only_with_the_printed_command() -> anyhow::R
         "top --once --by=user",
         "quota list",
         "quota set a/ --max-keys=5",
-        "member safe-to-stop m2",
-        "member replace m2",
+        "member safe-to-stop n1",
+        "member replace n1",
         "migration status",
     ] {
         let before = logins(other)?;
         let ran = run(&format!("--user=root:{PASSWORD} {command}"))?;
         assert_eq!(logins(other)?, before, "{command}");
-        assert_has(&ran.stderr, "Not asked: m");
+        assert_has(&ran.stderr, "Not asked: n");
         ensure!(!ran.stderr.contains(PASSWORD) && !ran.stdout.contains("It is safe"), "{ran:?}");
         ensure!(!command.starts_with("doctor") || ran.code == 0, "{ran:?}");
 

@@ -21,7 +21,7 @@ fn a_learner_is_examined_through_a_voter() -> anyhow::Result<()> {
                 |verdict| verdict["safe"] == true,
             )?;
 
-            let doctor = format!("doctor --for=100ms --only=no-answer,login-wanted{login}");
+            let doctor = format!("doctor --cluster --for=100ms --only=no-answer,login-wanted{login}");
             await_answer(|| json(voter, &doctor), |report| report["well"] == true)
         };
 

@@ -11,7 +11,7 @@ use crate::backup::{assert_has, expect};
 use crate::undo::kubernetes::Objects;
 use crate::undo::sources::{commands, run_all, search, values};
 
-const ACCIDENT: &str = "put a/alice admin; put a/bob admin; del a/ --prefix";
+const ACCIDENT: &str = "put a/alice admin; put a/bob admin; del a/ --prefix; put c 1";
 const REVOCATION: &str = "put a/bob read-only; del a/bob";
 const SKIPPED: &str = "! a/bob   skipped: deleted after these revisions";
 
@@ -43,7 +43,7 @@ fn a_key_that_was_given_up_after_the_accident_stays_deleted() -> anyhow::Result<
 fn a_key_whose_later_history_is_compacted_returns_only_with_consent() -> anyhow::Result<()> {
     let member = Member::start(&oracle(), &[])?;
     let undos = have_accident(&member)?;
-    run_all(&member, &format!("put b 1; put b 2; put b 3; compaction 7; {REVOCATION}"))?;
+    run_all(&member, &format!("put b 1; put b 2; put b 3; compaction 8; {REVOCATION}"))?;
 
     for undo in &undos {
         let refused = expect(&member, 2, undo)?;
@@ -62,8 +62,8 @@ fn the_archive_shows_what_the_cluster_has_compacted_since() -> anyhow::Result<()
     let place = Place::directory()?;
     let member = archived_member(&place, &[])?;
     let undos = have_accident(&member)?;
-    run_all(&member, &format!("{REVOCATION}; put b 1; backup now; put b 2; compaction 8"))?;
-    place.wait_stored(1, 8)?;
+    run_all(&member, &format!("{REVOCATION}; put b 1; backup now; put b 2; compaction 9"))?;
+    place.wait_stored(1, 9)?;
 
     for undo in undos {
         let preview = expect(&member, 2, &format!("{undo} --dry-run"))?;

@@ -516,7 +516,10 @@ fn a_snapshot_and_a_wal_that_does_not_reach_it_give_one_plan() -> anyhow::Result
         let undo = format!("undo --prefix=a/ --snapshot={nightly} --source-wal-dir={}", wal.display());
         let found = search(&member, 2, &format!("{undo} --dry-run"))?;
         for command in commands(&found).iter().filter(|command| command.contains("--revisions")) {
-            assert_has(&expect(&member, 2, &format!("{command} --dry-run"))?, "would re-create 1 key.");
+            assert_has(
+                &expect(&member, 2, &format!("{command} --allow-unverified --dry-run"))?,
+                "would re-create 1 key.",
+            );
         }
 
         let undone = search(&member, 2, &format!("{undo} --accept-wal-values --yes"))?;

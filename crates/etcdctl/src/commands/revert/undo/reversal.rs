@@ -6,6 +6,7 @@ use bytes::Bytes;
 use history::{Findings, Purpose, Revisions, States};
 
 use super::Undo;
+use super::cluster::Cluster;
 use super::later::LaterHistory;
 use crate::commands::revert::plan::{Outdated, Plan, Rules};
 use crate::commands::revert::{kubernetes, live};
@@ -45,8 +46,10 @@ impl Reversal {
 
         // That search has read an archive only up to the range.
         let deleted = deleted_keys(&states);
-        let end = findings.journal.revisions().last;
-        if !deleted.is_empty() && !undo.is_forced && undo.cluster.has_compacted(end).await? {
+        if !deleted.is_empty()
+            && !undo.is_forced
+            && has_gap_after(&undo.cluster, &findings, revisions.last).await?
+        {
             findings = undo.search(Purpose::Restore).await?;
         }
 
@@ -105,6 +108,13 @@ impl Reversal {
 
 fn deleted_keys(States { before, after, .. }: &States) -> BTreeSet<Bytes> {
     before.keys().filter(|key| !after.contains_key(*key)).cloned().collect()
+}
+
+/// Returns whether some later revisions are neither in the findings nor in the cluster's own history.
+async fn has_gap_after(cluster: &Cluster, findings: &Findings, revision: i64) -> Result<bool, Failure> {
+    let next = findings.journal.revisions().last + 1;
+    Ok(findings.journal.has_gap_in(Revisions { first: revision + 1, last: next })
+        || (next <= cluster.header().await?.revision && cluster.has_compacted(next).await?))
 }
 
 /// Returns the keys that have existed at some time after `revision`.
