@@ -13,9 +13,18 @@ const REPLACEABLE: [&str; 5] = ["pods", "replicasets", "jobs", "endpointslices",
 /// Controllers whose Pods own only ephemeral volumes. A StatefulSet hands lasting claims to a Pod when it scales down.
 const STATELESS_CONTROLLERS: [&str; 5] = ["ReplicaSet", "Deployment", "DaemonSet", "Job", "CronJob"];
 
-/// Returns whether the key is named after its lease, as those of etcd's locks and elections are.
+/// The words that end a part of a lock's name, as in Patroni's `/service/db/leader`, `/locks/job` or `/job.lock`.
+const LOCK_WORDS: [&str; 6] = ["lock", "locks", "mutex", "leader", "election", "elections"];
+
+/// Returns whether the key has a lease and is named like a lock. etcd's own locks and elections end in their lease's ID.
 pub fn is_lock(kv: &KeyValue) -> bool {
-    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
+    let ends_in_lock_word = |part: &[u8]| {
+        let word = part.rsplit(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
+        LOCK_WORDS.iter().any(|lock| word.eq_ignore_ascii_case(lock.as_bytes()))
+    };
+    kv.lease != 0
+        && (kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
+            || kv.key.split(|byte| *byte == b'/').any(ends_in_lock_word))
 }
 
 impl Scope {
@@ -30,21 +39,21 @@ pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) ->
         return false;
     }
 
-    let is_replaced = !origin.is_bulk
-        && origin.object.as_ref().is_some_and(|object| scope.is_replaceable(&origin.key, object));
+    let is_replaced = !origin.grouping.is_bulk
+        && origin.before.object.as_ref().is_some_and(|object| scope.is_replaceable(&origin.key, object));
     let is_caused_by_churn = is_replaced || is_short_lived(scope, origin);
     is_short_lived(scope, deletion) || (is_caused_by_churn && !may_lose_volume(scope, deletion, origin))
 }
 
 fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
-    let is_transient =
-        (deletion.object.is_some() || !deletion.has_value()) && scope.is_any_of(&deletion.key, &TRANSIENT);
-    let is_released = deletion.is_lock && (deletion.has_expired || !deletion.is_bulk);
-    is_transient || is_released || (deletion.has_expired && !scope.includes_expired)
+    let is_transient = (deletion.before.object.is_some() || !deletion.has_value())
+        && scope.is_any_of(&deletion.key, &TRANSIENT);
+    // Even after an accident, another client may have taken a lock since.
+    is_transient || deletion.before.is_lock || (deletion.request.has_expired && !scope.includes_expired)
 }
 
 fn may_lose_volume(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {
-    let mut controllers = origin.object.iter().flat_map(|object| &object.owners);
+    let mut controllers = origin.before.object.iter().flat_map(|object| &object.owners);
     scope.is_any_of(&deletion.key, &["persistentvolumeclaims"])
         && !controllers.any(|owner| STATELESS_CONTROLLERS.contains(&&*owner.kind))
 }

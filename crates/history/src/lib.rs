@@ -13,6 +13,7 @@
 //!
 //! Invariants:
 //! - Each revision is reported at most once, in ascending order.
+//! - Users and times filter the joined journal, never a single source.
 //! - Whatever could not be read or verified is named in [`Coverage::problems`].
 //! - No undo is suggested from a replay that is not verified.
 //! - A Raft index never takes the place of a revision unnoticed: see [`Revisions::at_wal_index`].
@@ -53,7 +54,7 @@ mod wal_search;
 pub use archive::{Archive, States};
 pub use churn::is_lock;
 pub use database::{Database, Keys, require_space};
-pub use deletion::{Deletion, Deletions};
+pub use deletion::{Before, Deletion, Deletions, Grouping, Position, Sequence, WalEvidence};
 pub use findings::{Coverage, Findings, Suggestion};
 pub use incident::{Incident, UNDER_WAY, under_way_warning};
 pub use journal::Journal;
