@@ -161,6 +161,10 @@ async fn search(
 
     // A suggestion is a sentence, or the flags of an undo.
     let undo = |mode: Option<&str>, selection: &Selection, revisions: Revisions| {
+        if selection.has_zero_byte() {
+            return json!("No undo command is shown, because a shell would cut a key at its zero byte.");
+        }
+
         let source = settings.undo_flags.iter().cloned().chain([format!("--timeline={}", archive.timeline)]);
         let keys = selection.0.iter().map(|selector| selector.flag());
         let keys = keys.flat_map(|(flag, value)| [json!(flag), octets(value)]);

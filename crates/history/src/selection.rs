@@ -61,6 +61,11 @@ fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
 }
 
 impl Selection {
+    /// Returns whether a value has a zero byte, which no command line can hold.
+    pub fn has_zero_byte(&self) -> bool {
+        self.0.iter().any(|selector| selector.flag().1.contains(&0))
+    }
+
     /// Refuses an empty selection, and empty values. Those usually come from an unset variable.
     pub fn new(selectors: Vec<Selector>) -> Result<Self, String> {
         if selectors.is_empty() {

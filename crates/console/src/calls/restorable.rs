@@ -12,8 +12,6 @@ use super::objects;
 use crate::sessions::Connection;
 use crate::wire::{LeaseId, Long, Octets};
 
-const LOCK_WORDS: [&str; 6] = ["lock", "locks", "mutex", "leader", "election", "elections"];
-
 #[derive(Deserialize)]
 pub struct Restore {
     pub key: Octets,
@@ -45,7 +43,7 @@ pub async fn old_version(connection: &Connection, asked: &Restore) -> Result<Key
     }
 
     let is_lease_object = scope.is_any_of(&old.key, &["leases"]) && scope.object(&old).is_some();
-    if history::is_lock(&old) || is_named_like_lock(&old) || is_lease_object {
+    if history::is_lock(&old) || is_lease_object {
         return refuse(
             "this looks like the key of a lock or an election, which could then have two holders. \
              The application creates the key again when it needs it.",
@@ -68,13 +66,6 @@ pub async fn old_version(connection: &Connection, asked: &Restore) -> Result<Key
         ));
     }
     Ok(old)
-}
-
-/// A lock that is a single key with a lease, such as Patroni's `leader`, differs from a registration only in its name.
-fn is_named_like_lock(kv: &KeyValue) -> bool {
-    let is_lock_word =
-        |word: &[u8]| LOCK_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
-    kv.lease != 0 && kv.key.split(|byte| !byte.is_ascii_alphabetic()).any(is_lock_word)
 }
 
 async fn has_expired(connection: &Connection, id: i64) -> Result<bool, Refusal> {

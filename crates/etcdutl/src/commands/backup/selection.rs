@@ -111,8 +111,7 @@ pub fn timeline(flags: &Flags) -> Option<u64> {
 
 /// Formats a selection as flags for a shell. Returns `None` if it has a zero byte, at which a shell would cut the word.
 pub fn shell_words(selection: &Selection) -> Option<String> {
-    let has_zero = selection.0.iter().any(|selector| selector.flag().1.contains(&0));
-    if has_zero { None } else { Some(covering_words(selection)) }
+    if selection.has_zero_byte() { None } else { Some(covering_words(selection)) }
 }
 
 /// Like [`shell_words`], but selects a key with a zero byte by the prefix before it. Use it only for a search, or for
