@@ -13,21 +13,34 @@ const REPLACEABLE: [&str; 5] = ["pods", "replicasets", "jobs", "endpointslices",
 /// Controllers whose Pods own only ephemeral volumes. A StatefulSet hands lasting claims to a Pod when it scales down.
 const STATELESS_CONTROLLERS: [&str; 5] = ["ReplicaSet", "Deployment", "DaemonSet", "Job", "CronJob"];
 
-/// The words that end a part of a lock's name, as in Patroni's `/service/db/leader`, `/locks/job` or `/job.lock`.
-const LOCK_WORDS: [&str; 6] = ["lock", "locks", "mutex", "leader", "election", "elections"];
+/// The words in a lock's name, as in Patroni's `/service/db/leader`, `/locks/job`, `/job.lock.7` or `/leaderElection`.
+const LOCK_WORDS: [&str; 9] =
+    ["lock", "locks", "mutex", "leader", "elect", "election", "elections", "master", "primary"];
 
 /// Returns whether the key has a lease and is named like a lock. etcd's own locks and elections end in their lease's ID.
 pub fn is_lock(kv: &KeyValue) -> bool {
-    let ends_in_lock_word = |part: &[u8]| {
-        let word = part.rsplit(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
-        LOCK_WORDS.iter().any(|lock| word.eq_ignore_ascii_case(lock.as_bytes()))
+    let is_same_word = |left: &u8, right: &u8| {
+        left.is_ascii_alphabetic()
+            && right.is_ascii_alphabetic()
+            && !(left.is_ascii_lowercase() && right.is_ascii_uppercase())
     };
+    let is_lock_word = |word: &[u8]| LOCK_WORDS.iter().any(|lock| word.eq_ignore_ascii_case(lock.as_bytes()));
+
     kv.lease != 0
         && (kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
-            || kv.key.split(|byte| *byte == b'/').any(ends_in_lock_word))
+            || kv.key.chunk_by(is_same_word).any(is_lock_word))
 }
 
 impl Scope {
+    /// Returns whether this is a Kubernetes object that decides an election.
+    pub fn is_election(&self, kv: &KeyValue) -> bool {
+        let may_have_leader = self.roots.locate(&kv.key).is_some_and(|object| {
+            matches!((object.group, object.resource), (None, "configmaps") | (Some("services"), "endpoints"))
+        });
+        self.is_any_of(&kv.key, &["leases"])
+            || (may_have_leader && self.object(kv).is_some_and(|object| object.has_leader))
+    }
+
     /// Returns whether a controller would create an equivalent of the object.
     pub fn is_replaceable(&self, key: &[u8], object: &Lifecycle) -> bool {
         self.is_any_of(key, &REPLACEABLE) && object.owners.iter().any(|owner| owner.controller)

@@ -11,8 +11,12 @@ const UID: u32 = 5;
 const GENERATION: u32 = 7;
 pub(crate) const DELETION_TIMESTAMP: u32 = 9;
 pub(crate) const DELETION_GRACE_PERIOD: u32 = 10;
+const ANNOTATIONS: u32 = 12;
 const OWNER_REFERENCES: u32 = 13;
 pub(crate) const FINALIZERS: u32 = 14;
+
+/// The annotations in which client-go and Patroni record the winner of an election.
+const LEADER_ANNOTATIONS: [&str; 2] = ["control-plane.alpha.kubernetes.io/leader", "leader"];
 
 /// The groups under `k8s.io` that are left out of keys. Others, such as `gateway.networking`, consist of CRDs.
 const BUILT_IN_GROUPS: [&str; 14] = [
@@ -45,6 +49,8 @@ pub struct Lifecycle {
     pub finalizers: Vec<String>,
     /// Counts the changes other than those of the status and the metadata. It is 0 for kinds that do not count them.
     pub generation: i64,
+    /// Whether an annotation names the winner of an election.
+    pub has_leader: bool,
 }
 
 /// An owner reference. The garbage collector deletes an object when none of its owners exists.
@@ -75,6 +81,8 @@ struct Metadata {
     deletion_timestamp: Option<String>,
     owner_references: Option<Vec<Owner>>,
     finalizers: Option<Vec<String>>,
+    #[serde(default)]
+    annotations: serde_json::Value,
 }
 
 impl Lifecycle {
@@ -106,6 +114,7 @@ impl Lifecycle {
             is_encrypted: false,
             owners: metadata.owner_references.unwrap_or_default(),
             finalizers: metadata.finalizers.unwrap_or_default(),
+            has_leader: LEADER_ANNOTATIONS.iter().any(|name| metadata.annotations.get(name).is_some()),
         })
     }
 
@@ -122,6 +131,9 @@ impl Lifecycle {
             is_terminating: !metadata.bytes(DELETION_TIMESTAMP).is_empty(),
             is_encrypted: false,
             generation: metadata.integer(GENERATION),
+            has_leader: metadata
+                .repeated(ANNOTATIONS)
+                .any(|entry| LEADER_ANNOTATIONS.contains(&Wire::new(entry).text(1).as_str())),
             owners: owners.collect(),
             finalizers: metadata
                 .repeated(FINALIZERS)

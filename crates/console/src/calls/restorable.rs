@@ -42,8 +42,8 @@ pub async fn old_version(connection: &Connection, asked: &Restore) -> Result<Key
         );
     }
 
-    let is_lease_object = scope.is_any_of(&old.key, &["leases"]) && scope.object(&old).is_some();
-    if history::is_lock(&old) || is_lease_object {
+    let is_election = scope.is_election(&old) && scope.object(&old).is_some();
+    if history::is_lock(&old) || is_election {
         return refuse(
             "this looks like the key of a lock or an election, which could then have two holders. \
              The application creates the key again when it needs it.",

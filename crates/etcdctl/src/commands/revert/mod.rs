@@ -28,11 +28,11 @@ use gotext::json_writer::Object;
 use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
 pub use local_replay::read_identities;
-use plan::{Plan, Rules};
+use plan::{Plan, Rules, Skip};
 use write::Consent;
 
 use super::backup::is_json;
-use crate::failure::{ERROR, Failure};
+use crate::failure::{ERROR, Failure, INCOMPLETE};
 use crate::print::say;
 use crate::session::Session;
 
@@ -108,7 +108,13 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     } else if done > 0 {
         say(format!("Reverted only {done} of {total} keys"));
     }
-    result
+    result?;
+
+    // Skipping locks is part of a revert, but a lasting key that stays wrong is not.
+    if plan.skipped.iter().any(|(_, skip)| *skip == Skip::GainedLease) {
+        return Err(Failure::silent(INCOMPLETE));
+    }
+    Ok(())
 }
 
 /// Builds the read request from the flags.

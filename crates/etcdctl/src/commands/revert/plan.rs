@@ -44,12 +44,16 @@ pub struct Change {
 /// Why a key does not get its earlier state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Skip {
-    Written { revision: i64 },
+    Written {
+        revision: i64,
+    },
     Gap,
     Deleted,
     Unverified,
     LeaseGone,
     Lease,
+    /// The key existed without a lease, and has one now.
+    GainedLease,
     Terminating,
     TerminatingPod,
     CannotCancel,
@@ -222,9 +226,16 @@ impl<'a> Rules<'a> {
         }
 
         // Any such key may be a lock, or decide an election.
-        let has_lease = before.into_iter().chain(now).any(|kv| kv.lease != 0);
-        if (has_lease || self.scope.is_any_of(key, &["leases"])) && !self.scope.names(key) {
-            return Err(Skip::Lease);
+        if !self.scope.names(key) {
+            let has_lease = |kv: &KeyValue| kv.lease != 0;
+            if before.is_some_and(has_lease)
+                || before.into_iter().chain(now).any(|kv| self.scope.is_election(kv))
+            {
+                return Err(Skip::Lease);
+            }
+            if now.is_some_and(has_lease) {
+                return Err(if before.is_some() { Skip::GainedLease } else { Skip::Lease });
+            }
         }
 
         let has_changed = now != after || self.deleted_again.contains(key);
@@ -288,7 +299,7 @@ impl Skip {
                 "unverified",
                 "skipped: a gap may hide a newer value, or a deletion on purpose. --allow-unverified accepts that",
             ),
-            Self::Lease => {
+            Self::Lease | Self::GainedLease => {
                 ("lock", "skipped: its lease may hold a lock, so only `undo --exact-key` changes it")
             }
             Self::Terminating => {

@@ -34,7 +34,11 @@ impl Plan {
 
         let mut leases = Notes::default();
         for kv in self.changes.iter().flat_map(|change| &change.then).filter(|kv| kv.lease != 0) {
-            let lock = if is_lock(kv) { " If it is a lock, it blocks other clients until then." } else { "" };
+            let lock = if is_lock(kv) {
+                " If it is a lock, any other holder loses it, and must be restarted."
+            } else {
+                ""
+            };
             leases.add(
                 lock,
                 format!("{} gets its old lease back, and expires with it.{lock}", escaped(&kv.key)),

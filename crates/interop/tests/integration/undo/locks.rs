@@ -68,21 +68,48 @@ fn a_lease_object_keeps_its_holder() -> anyhow::Result<()> {
 }
 
 #[test]
+fn an_annotation_keeps_its_leader() -> anyhow::Result<()> {
+    for (key, annotation) in [
+        ("configmaps/shop/operator", "control-plane.alpha.kubernetes.io/leader"),
+        ("services/endpoints/shop/db", "leader"),
+    ] {
+        let mut objects = Objects::start("/tenant/")?;
+        objects.create(&[key], None)?;
+        objects.set(key, "annotations", json!({ annotation: "successor" }))?;
+
+        let printed = objects.undo(0, "backup revert --prefix=/tenant/ --to-revision=3 --yes")?;
+        assert_has(&printed, &format!("! /tenant/{key} "));
+        assert_has(&objects.stored(key)?, "successor");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_revert_is_incomplete_if_a_lasting_key_has_gained_a_lease() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/colour blue; put a/size 1; put a/colour red --lease=abc; put a/size 2")?;
+
+    let printed = expect(&member, 2, "backup revert --prefix=a/ --to-revision=3 --yes")?;
+    assert_has(&printed, "Reverted 1 key, skipped 1");
+    Ok(())
+}
+
+#[test]
 fn a_deleted_prefix_returns_with_its_registrations_but_without_its_locks() -> anyhow::Result<()> {
     for is_searched in [true, false] {
         let member = member_with_leases()?;
-        for key in ["a/members/one", "a/leader", "a/queue/abc", "a/backup.lock"] {
+        for key in ["a/members/one", "a/leader", "a/queue/abc", "a/backup.lock.7", "a/leaderElection"] {
             run_all(&member, &format!("put {key} one --lease=abc"))?;
         }
         run_all(&member, "del a/ --prefix")?;
 
         let undo = match is_searched {
             true => commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?).remove(0),
-            false => "undo --prefix=a/ --deletes-only --revisions=6 --yes".to_owned(),
+            false => "undo --prefix=a/ --deletes-only --revisions=7 --yes".to_owned(),
         };
         let undone = expect(&member, 0, &undo)?;
-        assert_has(&undone, "3 in a/: backup.lock, leader, queue/abc");
-        assert_has(&undone, "Restored 1 key. Ordinary churn: 3.");
+        assert_has(&undone, "4 in a/: backup.lock.7, leader, leaderElection");
+        assert_has(&undone, "Restored 1 key. Ordinary churn: 4.");
         assert_eq!(values(&member)?, "a/members/one one");
     }
     Ok(())
