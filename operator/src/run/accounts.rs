@@ -118,7 +118,7 @@ pub(super) enum AccountsOutcome {
     /// The cluster ID is not known yet.
     NotYet,
     Unchanged,
-    /// The undeclared users and roles are deleted, but a password is missing, so the declared ones are not applied.
+    /// The undeclared users and roles are deleted, but a password is missing. If it is root's, nothing else is applied.
     Incomplete(Problem),
     /// `spec.auth` was removed, so authentication was disabled.
     Disabled,
@@ -181,20 +181,22 @@ pub(super) async fn settle(
     };
     let users = auth.users.iter().map(|user| (user.name.as_str(), &user.password_secret));
     for (user, secret) in users.chain([(ROOT, &root_secret)]) {
-        let (password, version) = match value_with_version(operator, cluster, secret, "password").await {
-            Ok(found) => found,
+        let version = match value_with_version(operator, cluster, secret, "password").await {
+            Ok((password, version)) => {
+                passwords.insert(user.to_owned(), password);
+                version
+            }
             Err(Missing::Problem(problem)) => {
                 missing_password.get_or_insert(problem);
                 Default::default()
             }
             Err(failed) => return Err(failed),
         };
-        passwords.insert(user.to_owned(), password);
         wanted.users.insert(user.to_owned(), version);
     }
 
     if applied == wanted {
-        return Ok(AccountsOutcome::Unchanged);
+        return Ok(missing_password.map_or(AccountsOutcome::Unchanged, AccountsOutcome::Incomplete));
     }
 
     // This comes first, because a removed user may have a leaked password.
@@ -202,7 +204,7 @@ pub(super) async fn settle(
     wanted.unconfirmed_users =
         undeclared::delete_removed(client, Kind::User, &applied, &wanted, is_restored).await?;
 
-    if let Some(problem) = missing_password {
+    if let Some(problem) = missing_password.filter(|_| !passwords.contains_key(ROOT)) {
         // Otherwise a removed role stays until its users can get the role that replaces it.
         if !has_same_data(&applied, &wanted) {
             undeclared::delete_removed(client, Kind::Role, &applied, &wanted, is_restored).await?;
@@ -246,9 +248,10 @@ async fn apply_accounts(
     is_restored: bool,
 ) -> Result<Vec<String>, Missing> {
     apply_roles(client, &auth.roles).await?;
-    for (user, password) in passwords.iter().filter(|(user, _)| *user != ROOT) {
+    for user in auth.users.iter().map(|user| user.name.as_str()).filter(|user| *user != ROOT) {
+        let password = passwords.get(user).map(String::as_str);
         let existed = apply_user(client, user, password, &roles_of(auth, user)).await?;
-        if existed && needs_password(user, applied, wanted) {
+        if let Some(password) = password.filter(|_| existed && needs_password(user, applied, wanted)) {
             set_password(client, user, password).await?;
         }
     }
@@ -258,7 +261,7 @@ async fn apply_accounts(
     undeclared::mark_role(client, ROOT).await?;
 
     let password = passwords.get(ROOT).map(String::as_str).unwrap_or_default();
-    let existed = apply_user(client, ROOT, password, &roles_of(auth, ROOT)).await?;
+    let existed = apply_user(client, ROOT, Some(password), &roles_of(auth, ROOT)).await?;
     client.call(pb::AuthEnableRequest {}).await.map_err(failed)?;
     // Change the password of root last, because that invalidates the operator's own auth token.
     if existed && needs_password(ROOT, applied, wanted) {
@@ -277,11 +280,11 @@ fn roles_of(auth: &Auth, user: &str) -> BTreeSet<String> {
 }
 
 /// Creates a user or updates its roles. Returns whether the user already existed; the password of an existing user is
-/// not changed here.
+/// not changed here, and no user is created without one.
 async fn apply_user(
     client: &Client,
     name: &str,
-    password: &str,
+    password: Option<&str>,
     roles: &BTreeSet<String>,
 ) -> Result<bool, Missing> {
     let name = name.to_owned();
@@ -289,6 +292,7 @@ async fn apply_user(
     let known = match client.call(request).await {
         Ok(user) => Some(user.roles.into_iter().collect()),
         Err(error) if error.is_server("user name not found") => {
+            let Some(password) = password else { return Ok(false) };
             let options = Some(authpb::UserAddOptions { no_password: false });
             let (name, password) = (name.clone(), password.to_owned());
             let request = pb::AuthUserAddRequest { name, password, options, hashed_password: String::new() };
