@@ -112,12 +112,16 @@ impl Observed {
     }
 
     fn contact(&self, member: &observed::Member) -> Contact {
-        if self.unasked.contains(&member.id) && self.runs(member) {
+        let is_unasked = self.unasked.contains(&member.id);
+        if is_unasked && self.runs(member) {
             return Contact::Hidden(client::internal::CREDENTIALS_WITHHELD.to_owned());
         }
         let Some(endpoint) = self.endpoint_of(member) else {
             return match member.client_urls.is_empty() {
                 true => Contact::Silent("it has never started".to_owned()),
+                false if is_unasked => {
+                    self.without_answer(member.id, client::internal::CREDENTIALS_WITHHELD.to_owned())
+                }
                 false => self.without_answer(member.id, "it has no client URL of its own".to_owned()),
             };
         };

@@ -51,7 +51,8 @@ impl Others {
             let text = std::fs::read_to_string(&file).map_err(refused("read", &file))?;
             let config = server_config::parse_as_written(&file.to_string_lossy(), text.as_bytes())?;
             let certificate = CertificateInfo::of_file(&file.with_file_name("member.crt").to_string_lossy());
-            let hosts = certificate.map_err(Failure::error)?.names;
+            // Its files may have been moved to their machine.
+            let hosts = certificate.map(|certificate| certificate.names).unwrap_or_default();
             others.push(Other { name: member.name.clone(), text, config, hosts });
         }
         Ok(Self(others))
