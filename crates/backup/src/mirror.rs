@@ -70,7 +70,7 @@ pub async fn mirror(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> 
 #[derive(PartialEq, Eq)]
 enum Pass {
     Whole,
-    /// Every listed object was copied, but the listing has a gap or lacks a record.
+    /// Every listed object was copied, but the listing has a gap, lacks a record, or has other marks than an earlier one.
     Doubtful,
     /// This listed object did not exist when its turn came.
     Lacks(Name),
@@ -83,6 +83,7 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     let earlier = survey_after_uploads(from, now, || {}).await?;
     let (mut source, target) = (from.catalog().await?, to.catalog().await?);
     source.claims = earlier.claims.clone();
+    let has_same_marks = source.marks == earlier.marks;
     source.marks.retain(|mark| earlier.marks.contains(mark));
     let manifest = read_record(from, &Name::Manifest).await?;
 
@@ -125,7 +126,7 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
 
     let is_listed = |line| source.lines.contains(&line) && source.later_changes(line).is_none();
     let is_whole = source.unexpected_gaps().is_empty() && source.restorable_lines().all(is_listed);
-    Ok(if is_whole { Pass::Whole } else { Pass::Doubtful })
+    Ok(if is_whole && has_same_marks { Pass::Whole } else { Pass::Doubtful })
 }
 
 /// Writes the source's claim records as released ones, unless a cluster has continued the timeline in the copy.
