@@ -198,7 +198,7 @@ impl Catalog {
     }
 
     /// Returns the newest timeline, and the index and time of a full backup or mark that is ahead of its log.
-    fn ahead_of_log(&self) -> Option<(u64, u64, Moment)> {
+    pub(crate) fn ahead_of_log(&self) -> Option<(u64, u64, Moment)> {
         let line = self.restorable_lines().next_back()?;
         let last_logged = self.logs(line).iter().map(|log| log.name.last).max()?;
 

@@ -104,10 +104,19 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
             return Err(MirrorError::GoneOn { url: to.url().to_owned(), line });
         }
     }
+    // A running member may upload only every few minutes. Until then, its newest marks would look like a loss.
+    let is_pending = match earlier.ahead_of_log() {
+        Some((line, ..)) => claim::is_shipped(from, &earlier, line).await?,
+        None => false,
+    };
+
     let there: BTreeSet<String> = names(&target).iter().map(Name::to_string).collect();
     let mut missing = None;
     for name in names(&source) {
         if there.contains(&name.to_string()) && !is_outdated_mark(from, to, &name).await? {
+            continue;
+        }
+        if is_pending && is_ahead_of_log(from, &source, &name).await? {
             continue;
         }
         match copy(from, to, &name).await {
@@ -127,6 +136,12 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     let is_listed = |line| source.lines.contains(&line) && source.later_changes(line).is_none();
     let is_whole = source.unexpected_gaps().is_empty() && source.restorable_lines().all(is_listed);
     Ok(if is_whole && has_same_marks { Pass::Whole } else { Pass::Doubtful })
+}
+
+/// Returns whether `name` is a mark whose entries are not uploaded yet.
+async fn is_ahead_of_log(from: &Store, source: &Catalog, name: &Name) -> Result<bool, StoreError> {
+    let Name::Mark(name) = name else { return Ok(false) };
+    Ok(matches!(from.find_mark(name).await?, Some(Ok(mark)) if mark.index > source.last_entry(mark.line)))
 }
 
 /// Writes the source's claim records as released ones, unless a cluster has continued the timeline in the copy.

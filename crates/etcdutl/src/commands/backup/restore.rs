@@ -22,7 +22,7 @@ use types::ClusterId;
 
 use super::output::{self, Reason, Refusal, Report};
 use super::rebuild::{Outcome, rebuild};
-use super::revisions::{Revisions, derived_token};
+use super::revisions::{Revisions, derived_token, earlier_bumps};
 use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
@@ -181,10 +181,13 @@ fn check_others(
 ) -> Result<(), Refusal> {
     let raised_by = revisions.bump(&archive.catalog, plan);
     let is_other = |began: &Beginning| {
+        let has_bump = |bump| cluster(began.parent.revision, bump) == Some(began.cluster);
+        if began.raised_by.is_none() && revisions == Revisions::AboveArchive {
+            return earlier_bumps(raised_by).any(has_bump);
+        }
+
         let others = began.raised_by.unwrap_or(raised_by);
-        let is_doubtful = began.raised_by.is_none() && revisions == Revisions::AboveArchive;
-        cluster(began.parent.revision, others) == Some(began.cluster)
-            && (began.parent.line != plan.line || others != raised_by || is_doubtful)
+        has_bump(others) && (began.parent.line != plan.line || others != raised_by)
     };
     let others = block_on(async {
         let began = Beginning::find(&archive.store, &archive.catalog, count).await?;
@@ -212,7 +215,8 @@ fn running_cluster_advice(began: &Beginning, timeline: u64) -> String {
     };
     format!(
         "members of this cluster are already running, and this member would get different data. If this member has \
-         not run since the cluster was restored, {advice}. If it has run since then, use `etcdctl member replace`. \
+         not run since the cluster was restored, {advice}. If they were restored with --to-mark or --to-time, pass \
+         that instead of a timeline and a revision. If this member has run since then, use `etcdctl member replace`. \
          For a trial restore next to the running cluster, use --inspect and another --initial-cluster-token. To restore \
          the whole cluster, first stop the running members"
     )

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use backup::gap::{Extent, Gap, Sign};
+use backup::gap::{Extent, Gap, Sign, survey_after_uploads};
 use backup::layout::MarkName;
 use backup::proof::{Cause, Evidence, Unproven, prove};
 use backup::records::{self, Mark};
@@ -110,7 +110,16 @@ impl Wanted {
     pub async fn choose(&self, store: Store) -> Result<Choice, Refusal> {
         let (started, mut previous, mut is_shipped) = (Instant::now(), None, false);
         let mut choice = loop {
-            let choice = self.choose_now(store.clone()).await?;
+            let choice = match self.choose_now(store.clone()).await {
+                // A mark is stored before the entries that precede it.
+                Err(refusal)
+                    if refusal.reason == Reason::TooNew && matches!(self.point, WantedPoint::Mark(_)) =>
+                {
+                    survey_after_uploads(&store, now(), || {}).await?;
+                    self.choose_now(store.clone()).await?
+                }
+                chosen => chosen?,
+            };
             let Some(progress) = choice.awaited_progress() else { break choice };
 
             let has_grown = previous.replace(progress) < Some(progress);
