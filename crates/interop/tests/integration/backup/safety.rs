@@ -363,3 +363,18 @@ fn a_released_archive_is_continued_without_tokens() -> anyhow::Result<()> {
         Ok(keys.is_ok_and(|keys| keys.split_whitespace().eq(["new0", "new1", "old"])))
     })
 }
+
+/// The restore once refused, and recommended a state from before the mark.
+#[test]
+fn a_restore_waits_for_the_entries_of_a_fresh_mark() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let member = Member::start(&subject_as("3.7"), &["--backup-url", &place.url, "--backup-interval=3s"])?;
+    run(&member, &["put", "a", "1"])?;
+    place.wait_stored(1, 2)?;
+
+    run(&member, &["put", "a", "2"])?;
+    run(&member, &["backup", "mark", "fresh"])?;
+    let restored = place.expect(0, "restore --dry-run --to-mark=fresh")?;
+    ensure!(restored.contains("revision 3"), "{restored}");
+    Ok(())
+}
