@@ -125,7 +125,7 @@ pub async fn verify(
 
     for verification in &mut verifications {
         verification.is_unverified |=
-            catalog.misses_offline_change(&verification.from, verification.to.index);
+            catalog.misses_offline_change(&verification.from, verification.to.index, Target::Newest);
     }
     Ok(verifications)
 }
