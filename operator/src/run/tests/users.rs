@@ -177,6 +177,7 @@ impl Cluster {
 
             match accounts::settle(&operator, &cluster, &client).await {
                 Ok(AccountsOutcome::Unchanged) => return,
+                Ok(AccountsOutcome::Incomplete(_)) if attempt == 2 => return,
                 Ok(AccountsOutcome::Applied(accounts)) if attempt == 1 => {
                     status::write_accounts(&operator, &cluster, Some(&accounts))
                         .await
@@ -350,6 +351,7 @@ async fn clients_are_admitted_only_after_the_removed_accounts_are_gone_even_if_a
     assert!(!cluster.admits_clients().await);
 
     cluster.server.change("etcdclusters", "demo", &json!({"status": {"clusterId": "2"}}));
+    cluster.settle().await;
     assert!(cluster.admits_clients().await);
     assert_eq!((cluster.names(), cluster.roles()), (vec!["app".to_owned(), "root".to_owned()], vec![]));
 }
