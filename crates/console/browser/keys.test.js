@@ -241,7 +241,7 @@ test("a restore keeps the lease, and gives nobody a lock", async () => {
     await remove(key);
   }
   await member.call("lease/revoke", { ID: "194" });
-  for (const holder of ["one", "two"]) await put("back/primary", holder, "193");
+  for (const holder of ["one", "two"]) await put("back/owner", holder, "193");
 
   await open("#changes", async (page) => {
     for (const { key, reason } of refused) {
@@ -258,7 +258,7 @@ test("a restore keeps the lease, and gives nobody a lock", async () => {
     await page.getByText("Restored the key").waitFor();
     assert.deepEqual(await stored("back/service"), { value: "10.0.0.1", lease: "193" });
 
-    await go(page, place("back/primary"));
+    await go(page, place("back/owner"));
     await press(page, "History");
     await page.getByRole("button", { name: /^Version 1/ }).click();
     await press(page, "Restore this version");
