@@ -215,8 +215,8 @@ fn running_cluster_advice(began: &Beginning, timeline: u64) -> String {
     };
     format!(
         "members of this cluster are already running, and this member would get different data. If this member has \
-         not run since the cluster was restored, {advice}. If they were restored with --to-mark or --to-time, pass \
-         that instead of a timeline and a revision. If this member has run since then, use `etcdctl member replace`. \
+         not run since the cluster was restored, {advice}. If it has run since then, use `etcdctl member replace`. \
+         If the others were restored with --to-mark or --to-time, pass that instead of a timeline and a revision. \
          For a trial restore next to the running cluster, use --inspect and another --initial-cluster-token. To restore \
          the whole cluster, first stop the running members"
     )
