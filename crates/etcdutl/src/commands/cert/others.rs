@@ -50,9 +50,14 @@ impl Others {
 
             let text = std::fs::read_to_string(&file).map_err(refused("read", &file))?;
             let config = server_config::parse_as_written(&file.to_string_lossy(), text.as_bytes())?;
-            let certificate = CertificateInfo::of_file(&file.with_file_name("member.crt").to_string_lossy());
-            // Its files may have been moved to their machine.
-            let hosts = certificate.map(|certificate| certificate.names).unwrap_or_default();
+
+            // Its certificate may have been moved to its machine.
+            let certificate = file.with_file_name("member.crt");
+            let hosts = if certificate.try_exists().map_err(refused("read", &certificate))? {
+                CertificateInfo::of_file(&certificate.to_string_lossy()).map_err(Failure::error)?.names
+            } else {
+                Vec::new()
+            };
             others.push(Other { name: member.name.clone(), text, config, hosts });
         }
         Ok(Self(others))
