@@ -13,7 +13,7 @@ from pathlib import Path
 from .packages import ROOT
 
 PROGRAMS = Path(__file__).parent / "programs"
-ETCD_CLIENT = ROOT / "crates" / "interop" / "clients" / "rust"
+ETCD_CLIENT = ROOT / "dev" / "interop" / "clients" / "rust"
 
 MANIFEST = """[package]
 name = "load"

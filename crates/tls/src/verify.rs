@@ -9,7 +9,7 @@
 //! - Extended key usages are nested: a CA that lists usages restricts all certificates issued under it.
 //! - The common name is never treated as a host name.
 //!
-//! This module must reject every chain that Go rejects. The tests in `crates/interop/tests/certificates/` compare it
+//! This module must reject every chain that Go rejects. The tests in `dev/interop/tests/certificates/` compare it
 //! with Go on generated chains.
 
 use gotext::quote;

@@ -1,5 +1,5 @@
 //! Tests authentication over gRPC on a member without Raft. They cover cases that the comparison with etcd in
-//! `crates/interop/tests/auth` cannot reach.
+//! `dev/interop/tests/auth` cannot reach.
 
 mod prefix_quotas;
 mod watches;

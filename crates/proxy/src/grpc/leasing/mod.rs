@@ -38,7 +38,7 @@
 //! cluster starts to reject requests without a token.
 //!
 //! **Source**: etcd `client/v3/leasing` for the protocol. The differences are listed as K95 in
-//! `crates/interop/compat/differences.tsv`.
+//! `dev/interop/compat/differences.tsv`.
 
 mod claims;
 mod requests;
