@@ -9,10 +9,10 @@
 //! Properties: the result does not depend on how the body is split; transcoding never panics; a value that was
 //! transcoded to protobuf is unchanged by a further round trip through JSON.
 
-use gateway::Form;
-use gateway::answer::Generation;
-use gateway::routes::{self, Route};
-use gateway::values::Values;
+use json_api::Form;
+use json_api::answer::Generation;
+use json_api::routes::{self, Route};
+use json_api::values::Values;
 
 use crate::Seed;
 use crate::input::Input;
@@ -33,8 +33,8 @@ pub fn run(data: &[u8]) {
         round_trip(route, value);
     }
     // Also pass the raw body, without splitting it into JSON values first. Any result is acceptable except a panic.
-    let _ = gateway::decode(route.request, body);
-    let _ = gateway::encode(route.response, body, Form::Line, &mut Vec::new());
+    let _ = json_api::decode(route.request, body);
+    let _ = json_api::encode(route.response, body, Form::Line, &mut Vec::new());
     convert_in_pieces(route, body, piece);
 }
 
@@ -70,13 +70,13 @@ fn split_values(body: &[u8], piece: usize) -> (Vec<Vec<u8>>, Option<String>) {
 }
 
 fn round_trip(route: &Route, value: &[u8]) {
-    let Ok(wire) = gateway::decode(route.request, value) else { return };
+    let Ok(wire) = json_api::decode(route.request, value) else { return };
     let mut json = Vec::new();
-    gateway::encode(route.request, &wire, Form::Plain, &mut json)
+    json_api::encode(route.request, &wire, Form::Plain, &mut json)
         .expect("the gateway reads its own protobuf");
-    let again = gateway::decode(route.request, &json).expect("the gateway reads its own JSON");
+    let again = json_api::decode(route.request, &json).expect("the gateway reads its own JSON");
     let mut same = Vec::new();
-    gateway::encode(route.request, &again, Form::Plain, &mut same)
+    json_api::encode(route.request, &again, Form::Plain, &mut same)
         .expect("the gateway reads its own protobuf");
     assert_eq!(String::from_utf8_lossy(&json), String::from_utf8_lossy(&same));
 }

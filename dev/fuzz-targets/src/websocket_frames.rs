@@ -7,7 +7,7 @@
 //! Properties: no panic; the result does not depend on how the bytes are split; messages and pings stay within their size
 //! limits; encoding the events and parsing them again gives the same events.
 
-use gateway::websocket::{self, Event, FrameError, Frames};
+use json_api::websocket::{self, Event, FrameError, Frames};
 
 use crate::Seed;
 use crate::input::{Input, Output};

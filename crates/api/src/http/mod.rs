@@ -70,7 +70,7 @@ impl HttpSide {
     /// If the request is for the JSON gateway, returns its path with the prefix `/v3/`. Returns `None` for a path with
     /// empty, `.` or `..` segments, because such a request is first redirected to the canonical path.
     pub(crate) fn json_path<B>(&self, request: &Request<B>) -> Option<String> {
-        use gateway::routes::{OLDER_PREFIX, PREFIX};
+        use json_api::routes::{OLDER_PREFIX, PREFIX};
         if !self.json_gateway || self.metrics_and_health_only {
             return None;
         }
@@ -112,7 +112,7 @@ impl HttpSide {
             return redirect(request, &clean, compat);
         }
         if path == "/v3" && self.json_gateway && !self.metrics_and_health_only {
-            return redirect(request, gateway::routes::PREFIX, compat);
+            return redirect(request, json_api::routes::PREFIX, compat);
         }
         match path {
             "/metrics" => {

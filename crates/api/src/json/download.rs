@@ -7,9 +7,9 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use gateway::streaming::Streaming;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use json_api::streaming::Streaming;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;

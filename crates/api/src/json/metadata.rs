@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use gateway::routes::Route;
 use http::header::{AUTHORIZATION, HOST, HeaderName};
 use http::{HeaderMap, Request};
 use http2::{Field, Head};
+use json_api::routes::Route;
 use tokio::time::Instant;
 
 use crate::grpc::{Caller, Code, Status, nanos_in};

@@ -1,7 +1,7 @@
 //! The JSON gateway, which serves the paths under `/v3/`.
 //!
 //! Each request becomes an in-process call ([`Caller::call`]), so it passes through the same checks, limits and metrics
-//! as a gRPC call. The `gateway` crate does the transcoding. The server does not connect to itself, so its own
+//! as a gRPC call. The `json-api` crate does the transcoding. The server does not connect to itself, so its own
 //! certificate cannot be mistaken for the client's.
 //!
 //! - For a method that takes one message, only the first JSON value of the body is used, and the rest is discarded.
@@ -11,7 +11,7 @@
 //! - Streamed responses are chunked, with one line per message. They end when the client disconnects or the call
 //!   ends. See [`stream`] for a shutdown.
 //!
-//! The gateway of etcd 3.5 formats errors differently (see [`gateway::answer`]), and rejects unknown paths and methods
+//! The gateway of etcd 3.5 formats errors differently (see [`json_api::answer`]), and rejects unknown paths and methods
 //! with a plain-text response.
 //!
 //! **Source**: etcd `server/embed/serve.go` (`createMux`, `accessController`). Statuses, headers and the order of
@@ -28,14 +28,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway::answer::Generation;
-use gateway::routes::{self, Route};
-use gateway::schema::MessageId;
-use gateway::values::Values;
-use gateway::{DecodeError, EncodeError};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, Request, Response, StatusCode};
 use http2::Head;
+use json_api::answer::Generation;
+use json_api::routes::{self, Route};
+use json_api::schema::MessageId;
+use json_api::values::Values;
+use json_api::{DecodeError, EncodeError};
 use tokio::time::Instant;
 use types::CompatVersion;
 

@@ -11,12 +11,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gateway::answer::Generation;
-use gateway::values::Values;
 use http::header::HeaderValue;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use json_api::answer::Generation;
+use json_api::values::Values;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_stream::StreamExt;

@@ -17,10 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use gateway::answer::Generation;
-use gateway::routes;
-use gateway::values::Values;
-use gateway::websocket::{self, CLOSE_NORMAL, CLOSE_TOO_BIG, Event, FrameError, Frames, accept_key};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, HeaderName, HeaderValue, ORIGIN, REFERER, SEC_WEBSOCKET_ACCEPT,
     SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
@@ -28,6 +24,10 @@ use http::header::{
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http2::Head;
 use hyper_util::rt::TokioIo;
+use json_api::answer::Generation;
+use json_api::routes;
+use json_api::values::Values;
+use json_api::websocket::{self, CLOSE_NORMAL, CLOSE_TOO_BIG, Event, FrameError, Frames, accept_key};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::grpc::{Bounds, Budget};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use gateway::answer::Generation;
+use json_api::answer::Generation;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -303,7 +303,7 @@ async fn large_json_responses_are_streamed_with_and_without_a_budget() {
         ] {
             let wire = client.call(request(method), vec![message]).await.messages.remove(0);
             let expected =
-                Generation::Second.message(gateway::routes::find(path).unwrap().response, &wire).unwrap();
+                Generation::Second.message(json_api::routes::find(path).unwrap().response, &wire).unwrap();
             let page = post(&fixture, path, "", body).await;
             assert!(page.status == 200 && page.head.contains("Transfer-Encoding: chunked"), "{}", page.head);
             assert!(without_chunks(&page.body).as_bytes() == expected, "{path}");

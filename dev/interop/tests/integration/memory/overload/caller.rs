@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bench::wire::{Channel, Duplex, Method, frame_raw};
-use gateway::answer::Generation;
+use json_api::answer::Generation;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -64,7 +64,7 @@ impl Call {
         match route {
             Route::Grpc(path) => {
                 let (request, _) =
-                    gateway::routes::messages(&path.replace("v1alpha", "v1")).context("no such method")?;
+                    json_api::routes::messages(&path.replace("v1alpha", "v1")).context("no such method")?;
                 let frame = frame_raw(&Generation::Second.decode(request, json.as_bytes())?);
 
                 let channel = Channel::connect_with_windows(authority, WINDOW_BYTES, WINDOW_BYTES).await?;

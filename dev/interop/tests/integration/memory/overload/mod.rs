@@ -18,11 +18,11 @@ use api::services::methods::METHODS;
 use bench::cgroup::Cgroup;
 use bench::{heavy, process};
 use futures_util::future::join_all;
-use gateway::routes;
 use interop::block_on;
 use interop::cluster::ask;
 use interop::member::Member;
 use interop::programs::subject;
+use json_api::routes;
 use proto::etcdserverpb as pb;
 
 use self::caller::{Behaviour, Call, Route};
