@@ -87,9 +87,9 @@ impl Kind {
             }
             Self::SeaweedFs => {
                 let of_grpc = free_port()?.to_string();
-                command.args(["mini", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-bucket=bucket"]);
+                command.args(["mini", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
                 command.args(["-master.telemetry=false", "-admin.ui=false", "-webdav=false"]);
-                command.args(["-s3.port.iceberg=0", "-s3.port.lance=0"]);
+                command.arg("-s3.port.iceberg=0");
                 command.arg(format!("-s3.port={port}")).arg(format!("-s3.port.grpc={of_grpc}"));
                 command.arg(format!("-dir={}", dir.display())).envs(self.variables().iter().copied());
             }
@@ -105,15 +105,21 @@ impl Kind {
         Ok(command)
     }
 
-    /// Prepares the bucket. Servers that map buckets to directories have it from the start, but MinIO and SeaweedFS
-    /// serve it only shortly after they begin to respond.
+    /// Prepares the bucket. Servers that map buckets to directories have it from the start, but MinIO serves it only
+    /// shortly after it begins to respond. SeaweedFS creates it on request, and keeps it across restarts.
     fn make_bucket(self, endpoint: &str) -> anyhow::Result<()> {
         if matches!(self, Self::Minio | Self::SeaweedFs) {
             let (user, bucket) = (format!("{}:{}", KEY.0, KEY.1), format!("{endpoint}/bucket"));
             let look =
                 ["--silent", "--fail", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &user, &bucket];
+            let request = |method| {
+                let mut curl = Command::new("curl");
+                anyhow::Ok(
+                    curl.args(["--request", method]).args(look).stdout(Stdio::null()).status()?.success(),
+                )
+            };
             return eventually("the bucket is there", || {
-                Ok(Command::new("curl").args(look).stdout(Stdio::null()).status()?.success())
+                Ok(request("GET")? || self == Self::SeaweedFs && request("PUT")?)
             });
         }
         if self != Self::Azurite {
