@@ -1,31 +1,23 @@
-//! The server side of the WebSocket protocol: the handshake key and the frame format.
-//!
-//! ```text
-//! fin:1 reserved:3 opcode:4 | mask:1 length:7 | length: u16be or u64be | mask: 4 bytes | payload
-//! ```
+//! The server side of the WebSocket protocol. `tungstenite` encodes frames and decodes their headers.
 //!
 //! - A client's frames are masked, and a server's are not. Extensions are not supported.
 //! - A message may be split into several frames, with control frames between them.
 //! - After an error, the connection must be closed with the error's close code.
 //!
-//! No library is used, because a server without extensions needs little code, and this crate does no I/O. The frame
-//! parser is fuzzed.
+//! `tungstenite::WebSocket` is not used, because the memory budget could not count its buffers. It allocates the size that a
+//! header announces before any payload arrives, and keeps a buffer as large as the largest response until the connection
+//! closes. It also disconnects a client whose text is not UTF-8, which etcd does not.
 //!
 //! **Source**: RFC 6455.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use std::io::Cursor;
+
 use bytes::{Buf, Bytes, BytesMut};
-use sha1::{Digest as _, Sha1};
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
-const SALT: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+pub use tungstenite::handshake::derive_accept_key;
 
-const CONTINUATION: u8 = 0;
-const TEXT: u8 = 1;
-const BINARY: u8 = 2;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
-const PONG: u8 = 10;
 /// The maximum payload size of a control frame.
 const CONTROL_BYTES: usize = 125;
 
@@ -35,11 +27,6 @@ pub const CLOSE_NORMAL: u16 = 1000;
 pub(crate) const CLOSE_PROTOCOL: u16 = 1002;
 /// The close code for a message that is too large.
 pub const CLOSE_TOO_BIG: u16 = 1009;
-
-/// Returns the value of `Sec-WebSocket-Accept` for a client's key.
-pub fn accept_key(key: &str) -> String {
-    STANDARD.encode(Sha1::digest(format!("{key}{SALT}")))
-}
 
 /// A message or control frame received from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,99 +82,75 @@ impl Frames {
 
     /// Returns the next event, or `None` if it is not complete yet.
     pub fn next_event(&mut self) -> Result<Option<Event>, FrameError> {
-        while let Some((fin, opcode, payload)) = self.next_frame()? {
-            match opcode {
-                PING => return Ok(Some(Event::Ping(payload.freeze()))),
-                PONG => continue,
-                CLOSE => {
-                    let code = payload.get(..2).map(|code| u16::from_be_bytes([code[0], code[1]]));
-                    return Ok(Some(Event::Close(code)));
+        while let Some((header, payload)) = self.next_frame()? {
+            match (header.opcode, &mut self.message) {
+                (OpCode::Control(Control::Ping), _) => return Ok(Some(Event::Ping(payload.freeze()))),
+                (OpCode::Control(Control::Pong), _) => continue,
+                (OpCode::Control(Control::Close), _) => {
+                    return Ok(Some(Event::Close(payload.first_chunk().copied().map(u16::from_be_bytes))));
                 }
-                CONTINUATION => match &mut self.message {
-                    Some(message) => {
-                        if message.len() + payload.len() > self.max_bytes {
-                            return Err(FrameError::TooBig);
-                        }
-                        message.unsplit(payload);
+                (OpCode::Data(Data::Text | Data::Binary), None) => self.message = Some(payload),
+                (OpCode::Data(Data::Continue), Some(message)) => {
+                    if message.len() + payload.len() > self.max_bytes {
+                        return Err(FrameError::TooBig);
                     }
-                    None => return Err(FrameError::Protocol),
-                },
-                _ if self.message.is_some() => return Err(FrameError::Protocol),
-                _ => self.message = Some(payload),
+                    message.unsplit(payload);
+                }
+                _ => return Err(FrameError::Protocol),
             }
-            if fin && let Some(message) = self.message.take() {
-                return Ok(Some(Event::Message(message.freeze())));
+
+            if header.is_final {
+                return Ok(self.message.take().map(|message| Event::Message(message.freeze())));
             }
         }
         Ok(None)
     }
 
-    /// Removes the next frame from the buffer. Returns its FIN flag, its opcode and its unmasked payload.
-    fn next_frame(&mut self) -> Result<Option<(bool, u8, BytesMut)>, FrameError> {
-        let Some((&first, &second)) = self.buffer.first().zip(self.buffer.get(1)) else { return Ok(None) };
-        let (fin, opcode) = (first & 0x80 != 0, first & 0x0f);
-        let is_control = opcode >= CLOSE;
-        let known = matches!(opcode, CONTINUATION | TEXT | BINARY | CLOSE | PING | PONG);
-        if first & 0x70 != 0 || second & 0x80 == 0 || !known || (is_control && !fin) {
-            return Err(FrameError::Protocol);
-        }
-        let (head, len) = match second & 0x7f {
-            126 => match self.buffer.get(2..4) {
-                Some(len) => (4, u64::from(u16::from_be_bytes([len[0], len[1]]))),
-                None => return Ok(None),
-            },
-            127 => match self.buffer.get(2..10) {
-                Some(len) => (10, u64::from_be_bytes(len.try_into().expect("the slice has eight bytes"))),
-                None => return Ok(None),
-            },
-            len => (2, u64::from(len)),
-        };
-        if is_control && len > CONTROL_BYTES as u64 {
+    /// Removes the next frame from the buffer, and unmasks its payload.
+    fn next_frame(&mut self) -> Result<Option<(FrameHeader, BytesMut)>, FrameError> {
+        let mut cursor = Cursor::new(&self.buffer[..]);
+        let parsed = FrameHeader::parse(&mut cursor).map_err(|_| FrameError::Protocol)?;
+        let Some((header, len)) = parsed else { return Ok(None) };
+
+        let mask = header.mask.ok_or(FrameError::Protocol)?;
+        let is_control = matches!(header.opcode, OpCode::Control(_));
+        let has_extension = header.rsv1 || header.rsv2 || header.rsv3;
+        if has_extension || (is_control && (!header.is_final || len > CONTROL_BYTES as u64)) {
             return Err(FrameError::Protocol);
         }
         if len > self.max_bytes as u64 {
             return Err(FrameError::TooBig);
         }
-        let len = len as usize;
-        if self.buffer.len() < head + 4 + len {
+        if cursor.remaining() < len as usize {
             return Ok(None);
         }
-        self.buffer.advance(head);
-        let mask = self.buffer.split_to(4);
-        let mut payload = self.buffer.split_to(len);
+
+        self.buffer.advance(cursor.position() as usize);
+        let mut payload = self.buffer.split_to(len as usize);
         payload.iter_mut().zip(mask.iter().cycle()).for_each(|(byte, mask)| *byte ^= mask);
-        Ok(Some((fin, opcode, payload)))
+        Ok(Some((header, payload)))
     }
 }
 
 /// Encodes a text frame.
 pub fn text(payload: &[u8]) -> Vec<u8> {
-    frame(TEXT, payload)
+    frame(OpCode::Data(Data::Text), payload)
 }
 
 /// Encodes the reply to a ping.
 pub fn pong(payload: &[u8]) -> Vec<u8> {
-    frame(PONG, &payload[..payload.len().min(CONTROL_BYTES)])
+    frame(OpCode::Control(Control::Pong), &payload[..payload.len().min(CONTROL_BYTES)])
 }
 
 /// Encodes a close frame.
 pub fn close(code: u16) -> Vec<u8> {
-    frame(CLOSE, &code.to_be_bytes())
+    frame(OpCode::Control(Control::Close), &code.to_be_bytes())
 }
 
-fn frame(opcode: u8, payload: &[u8]) -> Vec<u8> {
-    let mut frame = vec![0x80 | opcode];
-    match payload.len() {
-        len @ 0..=125 => frame.push(len as u8),
-        len @ 126..=0xffff => {
-            frame.push(126);
-            frame.extend_from_slice(&(len as u16).to_be_bytes());
-        }
-        len => {
-            frame.push(127);
-            frame.extend_from_slice(&(len as u64).to_be_bytes());
-        }
-    }
+fn frame(opcode: OpCode, payload: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::new();
+    let header = FrameHeader { opcode, is_final: true, ..FrameHeader::default() };
+    header.format(payload.len() as u64, &mut frame).expect("writing to a vector cannot fail");
     frame.extend_from_slice(payload);
     frame
 }
@@ -198,7 +161,7 @@ mod tests {
 
     /// Encodes a masked frame, as a client sends it.
     fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
-        let mut bytes = frame(0, payload);
+        let mut bytes = text(payload);
         bytes[0] = first;
         bytes[1] |= 0x80;
         let head = bytes.len() - payload.len();
@@ -227,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_handshake_of_the_standard() {
-        assert_eq!(accept_key("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(derive_accept_key(b"dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]

@@ -27,7 +27,7 @@ use hyper_util::rt::TokioIo;
 use json_api::answer::Generation;
 use json_api::routes;
 use json_api::values::Values;
-use json_api::websocket::{self, CLOSE_NORMAL, CLOSE_TOO_BIG, Event, FrameError, Frames, accept_key};
+use json_api::websocket::{self, CLOSE_NORMAL, CLOSE_TOO_BIG, Event, FrameError, Frames, derive_accept_key};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -71,9 +71,11 @@ pub(super) fn accept<M: Member>(
     let status = match key {
         _ if request.method() != Method::GET => Err(StatusCode::METHOD_NOT_ALLOWED),
         _ if !lists(request.headers(), &SEC_WEBSOCKET_VERSION, "13") => Err(StatusCode::BAD_REQUEST),
-        Some(key) if key.len() == KEY_LEN && key.ends_with("==") => Ok(accept_key(key)),
+        Some(key) if key.len() == KEY_LEN && key.ends_with("==") => Ok(derive_accept_key(key.as_bytes())),
         // The gateway of etcd 3.5 accepts any non-empty key.
-        Some(key) if !key.is_empty() && generation(service) == Generation::First => Ok(accept_key(key)),
+        Some(key) if !key.is_empty() && generation(service) == Generation::First => {
+            Ok(derive_accept_key(key.as_bytes()))
+        }
         _ => Err(StatusCode::BAD_REQUEST),
     };
     let accepted = match status {
