@@ -16,6 +16,7 @@ pub mod scheduler;
 pub mod sim;
 pub mod slow;
 pub mod small_file;
+pub mod tcp_table;
 mod unavailable;
 mod uncached;
 

@@ -15,16 +15,10 @@ pub(crate) fn inode_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
 
 /// Finds the inode in `/proc/net/tcp`.
 fn look_up(local: SocketAddrV4, remote: SocketAddrV4) -> Option<u64> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let form = |address: SocketAddrV4| {
-        format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
-    };
-    let (local, remote) = (form(local), form(remote));
-    table.lines().find_map(|line| {
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let found = words.next()? == local && words.next()? == remote;
-        found.then(|| words.nth(6)?.parse().ok()).flatten()
-    })
+    let mut sockets = env::tcp_table::sockets("/proc/self");
+    let found =
+        sockets.find(|socket| socket.local_address == local.into() && socket.remote_address == remote.into());
+    Some(found?.inode)
 }
 
 /// Returns whether a process or one of its descendants has this socket open.

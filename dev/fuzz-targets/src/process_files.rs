@@ -2,7 +2,7 @@
 //!
 //! Properties: no panic; no word is lost; every variable can be put into an environment.
 
-use server::preflight::process::{parse_listener, parse_user, parse_variables, parse_words};
+use server::preflight::process::{parse_user, parse_variables, parse_words};
 
 use crate::Seed;
 
@@ -10,7 +10,6 @@ use crate::Seed;
 pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     parse_user(&text);
-    parse_listener(&text);
 
     assert_eq!(parse_words(data).join("\0"), text.strip_suffix('\0').unwrap_or(&text));
     for (name, value) in parse_variables(data) {
@@ -23,6 +22,5 @@ pub fn seeds() -> Vec<Seed> {
     vec![
         ("cmdline", "etcd\0--auth-token\0\0--name=m1\0".into()),
         ("status", "Name:\tetcd\nUid:\t7\t7\t7\t7\nGid:\t8\t8\t8\t8\nGroups:\t8 9 \n".into()),
-        ("tcp", "0: 0100007F:094B 00000000:0000 0A 00000000:00000000 00:00000000 00000000 7 0 4711 1".into()),
     ]
 }

@@ -3,12 +3,13 @@
 //! Members are identified by their open files, not by their flags. A process that has `member/snap/db` open is a
 //! member, and the directory of its open `.wal` files is its WAL directory.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use procfs_core::process::Io;
+use procfs_core::{DiskStats, FromRead as _};
 use tokio::time::Instant;
 
 use crate::directory::directory_info;
@@ -68,7 +69,7 @@ pub fn service_manager() -> Option<ServiceManager> {
 pub fn sibling_ports(port: &str) -> Vec<String> {
     let own = format!(":{port}");
     let members = members().unwrap_or_default();
-    let ports = members.iter().map(|member| listens(&member.sockets)).find(|ports| ports.contains(&own));
+    let ports = members.iter().map(|member| listens(member.pid)).find(|ports| ports.contains(&own));
     let others = ports.into_iter().flatten().filter(|other| *other != own);
     others.map(|other| other.trim_start_matches(':').to_owned()).collect()
 }
@@ -77,7 +78,6 @@ struct Member {
     pid: u32,
     database: PathBuf,
     log: Option<PathBuf>,
-    sockets: BTreeSet<String>,
 }
 
 fn members() -> Result<Vec<Member>, String> {
@@ -93,13 +93,10 @@ fn members() -> Result<Vec<Member>, String> {
         let files: Vec<_> = files.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
         let Some(database) = files.iter().find(|file| file.ends_with("member/snap/db")) else { continue };
         let log = files.iter().find(|file| file.extension().is_some_and(|extension| extension == "wal"));
-        let socket =
-            |file: &PathBuf| Some(file.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned());
         found.push(Member {
             pid,
             database: database.clone(),
             log: log.and_then(|file| file.parent()).map(Path::to_owned),
-            sockets: files.iter().filter_map(socket).collect(),
         });
     }
     match (found.is_empty(), hidden) {
@@ -139,7 +136,7 @@ impl Member {
         let directory = self.database.parent().unwrap_or(&self.database);
         Process {
             pid: self.pid,
-            listens: listens(&self.sockets),
+            listens: listens(self.pid),
             data: directory_info(directory),
             log: self
                 .log
@@ -154,22 +151,12 @@ impl Member {
     }
 }
 
-fn listens(sockets: &BTreeSet<String>) -> Vec<String> {
-    let mut found = BTreeSet::new();
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        for line in fs::read_to_string(table).unwrap_or_default().lines().skip(1) {
-            let words: Vec<_> = line.split_whitespace().collect();
-            // State 0A is TCP_LISTEN.
-            if let [_, local, _, "0A", _, _, _, _, _, inode, ..] = words[..]
-                && sockets.contains(inode)
-                && let Some(port) =
-                    local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok())
-            {
-                found.insert(format!(":{port}"));
-            }
-        }
-    }
-    found.into_iter().collect()
+/// Returns the ports on which a process listens in the doctor's own network namespace, each as `:port`.
+fn listens(pid: u32) -> Vec<String> {
+    let ports = env::tcp_table::listening_ports(pid.into(), "/proc/self").unwrap_or_default();
+    let mut ports: Vec<String> = ports.iter().map(|port| format!(":{port}")).collect();
+    ports.sort();
+    ports
 }
 
 fn swapped(pid: u32) -> Option<u64> {
@@ -199,11 +186,10 @@ fn pressure(path: &str) -> Option<f64> {
 
 fn written(member: &Member) -> Option<(f64, f64)> {
     let device = fs::metadata(&member.database).ok()?.dev() as rustix::fs::Dev;
-    let (major, minor) = (rustix::fs::major(device).to_string(), rustix::fs::minor(device).to_string());
-    let disks = fs::read_to_string("/proc/diskstats").ok()?;
-    let words = disks.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let disk = words.into_iter().find(|words| words.len() > 9 && words[0] == major && words[1] == minor)?;
-    let own = fs::read_to_string(format!("/proc/{}/io", member.pid)).ok()?;
-    let own: BTreeMap<_, _> = own.lines().filter_map(|line| line.split_once(": ")).collect();
-    Some((disk[9].parse::<f64>().ok()? * SECTOR_BYTES, own.get("write_bytes")?.parse().ok()?))
+    let numbers = (rustix::fs::major(device) as i32, rustix::fs::minor(device) as i32);
+    let disks = DiskStats::from_file("/proc/diskstats").ok()?.0;
+    let disk = disks.iter().find(|disk| (disk.major, disk.minor) == numbers)?;
+
+    let own = Io::from_file(format!("/proc/{}/io", member.pid)).ok()?;
+    Some((disk.sectors_written as f64 * SECTOR_BYTES, own.write_bytes as f64))
 }

@@ -6,7 +6,9 @@
 //! `F_FULLFSYNC` on macOS.
 //!
 //! Code that only reads optional statistics from `/proc` or `/sys` is not here. It compiles everywhere, and reports
-//! nothing where those files are missing.
+//! nothing where those files are missing. It parses them with `procfs-core`, except where that crate loses information:
+//! it rejects gVisor's `status` and `io`, takes a process that waits in `locks` for the holder, and does not unescape the paths
+//! in `mountinfo`.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[path = "linux/mod.rs"]

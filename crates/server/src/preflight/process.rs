@@ -97,21 +97,7 @@ pub(super) fn users_of(database: &Path) -> Vec<u64> {
 
 /// Returns the TCP ports on which a process listens, or `None` if it cannot be inspected.
 pub(super) fn listening_ports(pid: u64) -> Option<BTreeSet<u16>> {
-    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
-    let open: BTreeSet<_> = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
-    let tables =
-        ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
-
-    let listeners = tables.iter().flat_map(|table| table.lines()).filter_map(parse_listener);
-    let own = listeners.filter(|(_, inode)| open.contains(Path::new(&format!("socket:[{inode}]"))));
-    (!open.is_empty()).then(|| own.map(|(port, _)| port).collect())
-}
-
-/// Parses a line of `/proc/net/tcp`. Returns the port and the inode if the socket is listening.
-pub fn parse_listener(line: &str) -> Option<(u16, u64)> {
-    let fields: Vec<_> = line.split_whitespace().collect();
-    let [_, local, _, "0A", _, _, _, _, _, inode, ..] = fields[..] else { return None };
-    Some((u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?, inode.parse().ok()?))
+    env::tcp_table::listening_ports(pid, &format!("/proc/{pid}"))
 }
 
 /// Parses `cmdline`, in which each word ends with a zero byte.

@@ -7,6 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::{MMapPath, MemoryMaps};
+
 /// The memory used by all mappings with the same name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Use {
@@ -18,31 +21,25 @@ pub struct Use {
 
 /// Returns the memory use by mapping name.
 pub fn by_mapping() -> BTreeMap<String, Use> {
-    parse(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default())
+    MemoryMaps::from_file("/proc/self/smaps").map(sum).unwrap_or_default()
 }
 
-fn parse(text: &str) -> BTreeMap<String, Use> {
+fn sum(mappings: MemoryMaps) -> BTreeMap<String, Use> {
     let mut uses: BTreeMap<String, Use> = BTreeMap::new();
-    let mut name = String::new();
-    for line in text.lines() {
-        let mut words = line.split_ascii_whitespace();
-        let Some(first) = words.next() else { continue };
-        let Some(field) = first.strip_suffix(':') else {
-            // A mapping's header line: address range, permissions, offset, device, inode and an optional path.
-            name = match words.nth(4) {
-                Some(path) => path.to_owned(),
-                None => "[anonymous memory: heap and thread stacks]".to_owned(),
-            };
-            continue;
+    for mapping in mappings {
+        let name = match mapping.pathname {
+            MMapPath::Path(path) => path.display().to_string(),
+            MMapPath::Anonymous => "[anonymous memory: heap and thread stacks]".to_owned(),
+            MMapPath::Other(name) => format!("[{name}]"),
+            kernel_name => format!("[{kernel_name:?}]").to_lowercase(),
         };
-        let bytes = words.next().and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) * 1024;
-        let entry = uses.entry(name.clone()).or_default();
-        match field {
-            "Rss" => entry.resident_bytes += bytes,
-            "Private_Dirty" | "Shared_Dirty" => entry.dirty_bytes += bytes,
-            _ => {}
-        }
+
+        let bytes = |field: &str| mapping.extension.map.get(field).copied().unwrap_or(0);
+        let entry = uses.entry(name).or_default();
+        entry.resident_bytes += bytes("Rss");
+        entry.dirty_bytes += bytes("Private_Dirty") + bytes("Shared_Dirty");
     }
+
     uses.retain(|_, entry| entry.resident_bytes > 0);
     uses
 }
@@ -57,11 +54,19 @@ mod tests {
                     7f00-7f01 rw-p 00000000 00:00 0 \nRss: 4 kB\nPrivate_Dirty: 4 kB\nVmFlags: rd wr\n\
                     7f02-7f03 rw-p 00000000 00:00 0 \nRss: 12 kB\nPrivate_Dirty: 8 kB\n\
                     7f04-7f05 rw-p 00000000 00:00 0 [vvar]\nRss: 0 kB\n";
-        let uses = parse(text);
+        let uses = sum(MemoryMaps::from_read(text.as_bytes()).unwrap());
         assert_eq!(uses.len(), 2);
         assert_eq!(uses["/usr/bin/etcd"], Use { resident_bytes: 8192, dirty_bytes: 0 });
         let anonymous = uses.values().find(|entry| entry.dirty_bytes > 0).unwrap();
         assert_eq!(*anonymous, Use { resident_bytes: 16384, dirty_bytes: 12288 });
+    }
+
+    #[test]
+    fn mappings_keep_the_name_that_the_kernel_shows() {
+        for name in ["[heap]", "[stack]", "[vdso]", "[anon:mimalloc]", "/my data/member/snap/db"] {
+            let text = format!("7f00-7f01 rw-p 00000000 00:00 0    {name}\nRss: 4 kB\n");
+            assert!(sum(MemoryMaps::from_read(text.as_bytes()).unwrap()).contains_key(name), "{name}");
+        }
     }
 
     #[test]

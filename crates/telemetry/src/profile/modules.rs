@@ -6,16 +6,14 @@
 //! **Source**: ELF-64, `dl_iterate_phdr(3)`, and the unwind tables of the Linux Standard Base (`.eh_frame_hdr`).
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 
 use env::platform::{self, LoadedObject};
 use gimli::{BaseAddresses, EhFrame, EhFrameHdr, LittleEndian};
+use object::elf::{self, PF_X, PT_GNU_EH_FRAME, PT_LOAD, PT_NOTE, ProgramType};
+use object::read::elf::{FileHeader as _, NoteIterator, SectionHeader as _, Sym as _};
+use object::{NativeEndian, ReadCache};
 
-// ELF's segment types, and its flag for executable segments.
-const PT_LOAD: u32 = 1;
-const PT_NOTE: u32 = 4;
-const PT_GNU_EH_FRAME: u32 = 0x6474_e550;
-const PF_X: u32 = 1;
+type Elf = elf::FileHeader64<NativeEndian>;
 
 /// A loaded segment of a module.
 #[derive(Clone, Copy, Debug)]
@@ -82,13 +80,13 @@ pub fn loaded() -> Vec<Module> {
 }
 
 fn describe(LoadedObject { name, bias, headers }: LoadedObject) -> Module {
-    let of_kind = |kind| headers.iter().filter(move |header| header.kind == kind);
+    let of_kind = |kind: ProgramType| headers.iter().filter(move |header| header.kind == kind.0);
     let segments: Vec<Segment> = of_kind(PT_LOAD)
         .map(|header| Segment {
             start: bias + header.address,
             end: bias + header.address + header.len,
             offset: header.offset,
-            is_code: header.flags & PF_X != 0,
+            is_code: header.flags & PF_X.0 != 0,
         })
         .collect();
     // The main binary has an empty name.
@@ -131,19 +129,10 @@ fn tables(segments: &[Segment], start: u64, length: u64) -> Option<Tables> {
 
 /// Finds the GNU build ID in a note segment and returns it in hexadecimal.
 fn build_id(notes: &[u8]) -> Option<String> {
-    const KIND: u32 = 3;
-    let mut rest = notes;
-    loop {
-        let (head, after) = rest.split_at_checked(12)?;
-        let word = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-        let (name_len, desc_len) = (word(0) as usize, word(4) as usize);
-        let (name, after) = after.split_at_checked(name_len.next_multiple_of(4))?;
-        let (desc, after) = after.split_at_checked(desc_len.next_multiple_of(4))?;
-        if word(8) == KIND && name.starts_with(b"GNU\0") {
-            return Some(gotext::hex(&desc[..desc_len]));
-        }
-        rest = after;
-    }
+    let mut notes = NoteIterator::<Elf>::new(NativeEndian, 4, notes).ok()?.map_while(Result::ok);
+    let id = notes
+        .find(|note| note.name() == elf::ELF_NOTE_GNU && note.n_type(NativeEndian) == elf::NT_GNU_BUILD_ID)?;
+    Some(gotext::hex(id.desc()))
 }
 
 /// The function symbols of a file, sorted by address.
@@ -157,29 +146,19 @@ struct Symbols {
 impl Symbols {
     /// Reads the file's full symbol table, or its dynamic symbol table if it has been stripped.
     fn read(path: &str) -> Option<Self> {
-        let file = File::open(path).ok()?;
-        let head = read_at(&file, 0, 64)?;
-        if head.get(..6)? != b"\x7fELF\x02\x01" {
-            return None;
-        }
-        let (offset, size, count) = (u64_at(&head, 40)?, u16_at(&head, 58)?, u16_at(&head, 60)?);
-        let headers = read_at(&file, offset, usize::from(size) * usize::from(count))?;
-        let sections: Vec<&[u8]> = headers.chunks_exact(usize::from(size).max(64)).collect();
-        let of_kind = |kind: u32| sections.iter().find(|section| u32_at(section, 4) == Some(kind));
-        const SYMTAB: u32 = 2;
-        const DYNSYM: u32 = 11;
-        let table = of_kind(SYMTAB).or_else(|| of_kind(DYNSYM))?;
-        let names = sections.get(u32_at(table, 40)? as usize)?;
-        let content = |section: &[u8]| {
-            read_at(&file, u64_at(section, 24)?, usize::try_from(u64_at(section, 32)?).ok()?)
-        };
-        let (symbols, names) = (content(table)?, content(names)?);
-        let (symbols, _) = symbols.as_chunks::<24>();
-        let mut functions: Vec<(u64, u64, usize)> = symbols
+        let file = &ReadCache::new(File::open(path).ok()?);
+        let header = Elf::parse(file).ok()?;
+        let endian = header.endian().ok()?;
+        let sections = header.sections(endian, file).ok()?;
+
+        let table_of = |kind| sections.symbols(endian, file, kind).ok().filter(|table| !table.is_empty());
+        let table = table_of(elf::SHT_SYMTAB).or_else(|| table_of(elf::SHT_DYNSYM))?;
+        let names = sections.section(table.string_section()).ok()?.data(endian, file).ok()?.to_vec();
+
+        let mut functions: Vec<(u64, u64, usize)> = table
             .iter()
-            .filter(|symbol| symbol[4] & 0xf == 2)
-            .filter_map(|symbol| Some((u64_at(symbol, 8)?, u64_at(symbol, 16)?, u32_at(symbol, 0)? as usize)))
-            .filter(|(address, ..)| *address != 0)
+            .filter(|symbol| symbol.st_type() == elf::STT_FUNC && symbol.st_value(endian) != 0)
+            .map(|symbol| (symbol.st_value(endian), symbol.st_size(endian), symbol.st_name(endian) as usize))
             .collect();
         functions.sort_unstable();
         Some(Self { functions, names })
@@ -195,30 +174,6 @@ impl Symbols {
         let name = std::str::from_utf8(name).ok()?;
         Some(format!("{:#}", rustc_demangle::demangle(name)))
     }
-}
-
-/// A sanity limit for the size of a table read from an ELF file.
-const MAX_TABLE_BYTES: usize = 256 << 20;
-
-fn read_at(file: &File, offset: u64, length: usize) -> Option<Vec<u8>> {
-    if length > MAX_TABLE_BYTES {
-        return None;
-    }
-    let mut bytes = vec![0; length];
-    file.read_exact_at(&mut bytes, offset).ok()?;
-    Some(bytes)
-}
-
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_le_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
 }
 
 #[cfg(test)]
