@@ -1,13 +1,11 @@
 //! A minimal DNS client for SRV (service) and PTR (reverse) lookups. Host names are resolved by the system resolver,
 //! and [`dial`] chooses among their addresses. The module `tunnel` continues a connection through an HTTP proxy.
 //!
-//! The available resolvers pull in about sixty crates for caching, DNSSEC and four more transports. Even the parser
-//! `hickory-proto` adds 36 crates to a program that uses only `client`, because it needs internationalised names, and
-//! saves about 40 lines. That is too much for two kinds of query that are rarely made.
+//! No resolver library is used. `hickory-resolver` pulls in about sixty crates, which every program that uses `client` would
+//! build for two kinds of query that are rarely made. Even its parser adds 36 crates to such a program.
 //!
 //! A query is sent to each server in `/etc/resolv.conf` in turn. It uses UDP, and is repeated over TCP if the response
-//! is truncated. SRV lookups also try the search domains in that file. The parser checks every length in a response
-//! against the bytes received, and limits the number of compression pointers in a name.
+//! is truncated. SRV lookups also try the search domains in that file.
 //!
 //! **Source**: RFC 1035, RFC 2782, and `resolv.conf(5)` as Go's resolver interprets it.
 

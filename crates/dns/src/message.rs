@@ -1,14 +1,12 @@
-//! The DNS wire format: encodes a query with one question, and decodes SRV and PTR records from the response.
+//! Builds a query with one question, and takes SRV and PTR records from the response. `simple-dns` knows the wire format.
+
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
 /// The record type for reverse lookups.
 pub const PTR: u16 = 12;
 /// The record type for service lookups.
 pub const SRV: u16 = 33;
-const INTERNET: u16 = 1;
-const HEADER_BYTES: usize = 12;
-/// The maximum number of compression pointers in one name. This stops pointer loops.
-const MAX_POINTERS: usize = 64;
-const MAX_NAME_BYTES: usize = 255;
 
 /// An SRV record, which names one server of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +36,7 @@ pub enum Answer {
     NoSuchName,
     Truncated,
     /// The server reported an error with this response code (RCODE).
-    Refused(u8),
+    Refused(u16),
 }
 
 /// The error for a message that is malformed or is not a response to the query.
@@ -47,102 +45,68 @@ pub struct Malformed;
 
 /// Encodes a query. Returns `None` if `name` is not a valid domain name.
 pub fn question(id: u16, name: &str, kind: u16) -> Option<Vec<u8>> {
-    // The header has the "recursion desired" flag and a question count of 1.
-    let mut bytes = [&id.to_be_bytes()[..], &[1, 0, 0, 1, 0, 0, 0, 0, 0, 0]].concat();
-    for label in name.strip_suffix('.').unwrap_or(name).split('.') {
-        let len = u8::try_from(label.len()).ok().filter(|len| (1..64).contains(len))?;
-        bytes.push(len);
-        bytes.extend_from_slice(label.as_bytes());
+    // `Name::new` would skip empty labels.
+    if name.strip_suffix('.').unwrap_or(name).split('.').any(str::is_empty) {
+        return None;
     }
-    bytes.push(0);
-    bytes.extend_from_slice(&kind.to_be_bytes());
-    bytes.extend_from_slice(&INTERNET.to_be_bytes());
-    (bytes.len() <= HEADER_BYTES + MAX_NAME_BYTES + 4).then_some(bytes)
+
+    let mut query = Packet::new_query(id);
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    query.questions.push(Question::new(
+        Name::new(name).ok()?,
+        TYPE::from(kind).into(),
+        CLASS::IN.into(),
+        false,
+    ));
+    query.build_bytes_vec().ok()
 }
 
 /// Decodes the response to `query`.
 pub fn read(bytes: &[u8], query: &[u8]) -> Result<Answer, Malformed> {
-    let head: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(Malformed)?;
-    let repeated = bytes.get(HEADER_BYTES..query.len()).ok_or(Malformed)?;
-    let is_answer = head[2] & 0x80 != 0 && head[..2] == query[..2] && head[4..6] == [0, 1];
-    if !is_answer || !repeated.eq_ignore_ascii_case(&query[HEADER_BYTES..]) {
+    // Hide the sections that are not needed by setting their counts to zero, so that a damaged record there is ignored, as
+    // in Go. A truncated response may end in the middle of an answer.
+    let is_truncated = header_buffer::has_flags(bytes, PacketFlag::TRUNCATION).map_err(|_| Malformed)?;
+    let mut bytes = bytes.to_vec();
+    let unused_counts = if is_truncated { 6..12 } else { 8..12 };
+    bytes.get_mut(unused_counts).ok_or(Malformed)?.fill(0);
+
+    let response = Packet::parse(&bytes).map_err(|_| Malformed)?;
+    if !responds_to(&response, &Packet::parse(query).map_err(|_| Malformed)?) {
         return Err(Malformed);
     }
-    match head[3] & 15 {
-        _ if head[2] & 2 != 0 => return Ok(Answer::Truncated),
-        0 => {}
-        3 => return Ok(Answer::NoSuchName),
-        code => return Ok(Answer::Refused(code)),
+    match response.rcode() {
+        _ if is_truncated => return Ok(Answer::Truncated),
+        RCODE::NoError => {}
+        RCODE::NameError => return Ok(Answer::NoSuchName),
+        code => return Ok(Answer::Refused(code.into())),
     }
+
     let mut records = Records::default();
-    let mut at = query.len();
-    for _ in 0..u16::from_be_bytes([head[6], head[7]]) {
-        at = skip_name(bytes, at)?;
-        let fixed: &[u8; 10] = bytes.get(at..).and_then(<[u8]>::first_chunk).ok_or(Malformed)?;
-        let kind = u16::from_be_bytes([fixed[0], fixed[1]]);
-        let len = usize::from(u16::from_be_bytes([fixed[8], fixed[9]]));
-        at += fixed.len();
-        let data = bytes.get(at..at + len).ok_or(Malformed)?;
-        match kind {
-            SRV => {
-                let numbers: &[u8; 6] = data.first_chunk().ok_or(Malformed)?;
-                let number = |index: usize| u16::from_be_bytes([numbers[index], numbers[index + 1]]);
-                let target = name_at(bytes, at + numbers.len())? + ".";
-                records.srv.push(Srv { priority: number(0), weight: number(2), port: number(4), target });
+    for record in response.answers {
+        match record.rdata {
+            RData::SRV(srv) => {
+                let target = host_name(&srv.target)? + ".";
+                records.srv.push(Srv { priority: srv.priority, weight: srv.weight, port: srv.port, target });
             }
-            PTR => records.ptr.push(name_at(bytes, at)?),
+            RData::PTR(name) => records.ptr.push(host_name(&name)?),
             // Skip other types. A CNAME record is followed by the records of its target.
             _ => {}
         }
-        at += len;
     }
     Ok(Answer::Records(records))
 }
 
-/// Returns the offset after the name that starts at `at`.
-fn skip_name(bytes: &[u8], mut at: usize) -> Result<usize, Malformed> {
-    loop {
-        match *bytes.get(at).ok_or(Malformed)? {
-            0 => return Ok(at + 1),
-            len @ 1..64 => at += 1 + usize::from(len),
-            192.. => return Ok(at + 2),
-            _ => return Err(Malformed),
-        }
-    }
+fn responds_to(response: &Packet<'_>, query: &Packet<'_>) -> bool {
+    let ([repeated], [asked]) = (&response.questions[..], &query.questions[..]) else { return false };
+    response.has_flags(PacketFlag::RESPONSE)
+        && response.id() == query.id()
+        && (&repeated.qname, repeated.qtype, repeated.qclass) == (&asked.qname, asked.qtype, asked.qclass)
 }
 
-fn name_at(bytes: &[u8], mut at: usize) -> Result<String, Malformed> {
-    let mut name = String::new();
-    let mut pointers = 0;
-    loop {
-        match *bytes.get(at).ok_or(Malformed)? {
-            0 => return Ok(name),
-            len @ 1..64 => {
-                let end = at + 1 + usize::from(len);
-                let label = bytes.get(at + 1..end).ok_or(Malformed)?;
-                if !name.is_empty() {
-                    name.push('.');
-                }
-                // Reject a name that contains characters that cannot occur in a host name. Callers only look for host
-                // names.
-                let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_*".contains(byte);
-                if !label.iter().all(is_plain) || name.len() + label.len() > MAX_NAME_BYTES {
-                    return Err(Malformed);
-                }
-                name.extend(label.iter().map(|byte| char::from(*byte)));
-                at = end;
-            }
-            high @ 192.. => {
-                pointers += 1;
-                let low = *bytes.get(at + 1).ok_or(Malformed)?;
-                at = usize::from(high & 63) << 8 | usize::from(low);
-                if pointers > MAX_POINTERS {
-                    return Err(Malformed);
-                }
-            }
-            _ => return Err(Malformed),
-        }
-    }
+/// Rejects a name with characters that cannot occur in a host name. Callers only look for host names.
+fn host_name(name: &Name<'_>) -> Result<String, Malformed> {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_*".contains(byte);
+    if name.as_bytes().flatten().all(is_plain) { Ok(name.to_string()) } else { Err(Malformed) }
 }
 
 #[cfg(test)]
@@ -173,6 +137,25 @@ mod tests {
                 changed[cut] = value;
                 let _ = read(&changed, &query);
             }
+        }
+    }
+
+    #[test]
+    fn only_the_needed_sections_must_be_intact() {
+        let query = question(7, "a.b", PTR).unwrap();
+        let records = || Answer::Records(Records::default());
+
+        // The flags, the offset of the count that announces a record, and the result if that record is cut short.
+        for (flags, count_at, expected) in [
+            (0x82, 7, Ok(Answer::Truncated)),
+            (0x80, 7, Err(Malformed)),
+            (0x80, 9, Ok(records())),
+            (0x80, 11, Ok(records())),
+        ] {
+            let mut response = [&query[..], &[0xc0, 12, 0]].concat();
+            response[2] = flags;
+            response[count_at] = 1;
+            assert_eq!(read(&response, &query), expected, "{flags:x} {count_at}");
         }
     }
 }

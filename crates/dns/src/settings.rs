@@ -1,5 +1,8 @@
 //! Parses `/etc/resolv.conf`: name servers, search domains, timeout and attempts.
 //!
+//! The crate `resolv-conf` (0.7.6) is not used, because it drops a link-local server whose interface has punctuation in its
+//! name, such as `fe80::1%br-lan` or `fe80::1%eth0.100`. Go accepts those.
+//!
 //! **Source**: `resolv.conf(5)`, and Go's `net/dnsconfig_unix.go` for cases that the manual page does not specify.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
@@ -146,6 +149,7 @@ mod tests {
             (loopback, "[fe80::1%1]:53"),
             ("fe80::2%7\r", "[fe80::2%7]:53"),
             ("fe80::3%missing", "[fe80::3]:53"),
+            ("fe80::4%no-such.1", "[fe80::4]:53"),
             ("name%lo", "127.0.0.1:53"),
         ] {
             let settings = Settings::parse(&format!("nameserver {server}\n"), "host");
