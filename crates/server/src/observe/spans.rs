@@ -7,94 +7,102 @@
 //!
 //! **Source**: the spans of etcd `server/etcdserver/v3_server.go`, and what otelgrpc 0.68 sends.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use api::grpc::{Code, Ended, Span};
+use opentelemetry::trace::{Event, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId};
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-use telemetry::otlp::message::{Event, KeyValue, SpanData, SpanStatus};
-use telemetry::otlp::{Finished, Tracer, new_span};
+use telemetry::otlp::{Tracer, new_span};
 
-const INTERNAL: i32 = 1;
-const SERVER: i32 = 2;
-/// The flags of a sampled span whose parent is in this process.
-const LOCAL_FLAGS: u32 = 0x101;
-/// The flags of a sampled span whose parent is remote.
-const REMOTE_FLAGS: u32 = 0x301;
+// These are etcd's scopes, so that existing queries for them keep working.
+const INNER_SCOPE: &str = "go.etcd.io/etcd";
+const CALL_SCOPE: &str = "go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc";
+const CALL_SCOPE_VERSION: &str = "0.68.0";
+
+/// The length in bytes at which a key is truncated in a span attribute.
+const MAX_KEY_BYTES: usize = 1024;
 
 /// Exports the spans of a finished call.
 pub fn finish(tracer: &Tracer, span: Span, call: &Ended<'_>) {
-    let times = Times::of(call);
-    let inner = inner(call);
-    let events = events(call, &times);
-    let (events, inner_events) = if inner.is_some() { (vec![], events) } else { (events, vec![]) };
-    let data = |id: [u8; 8], parent: Option<[u8; 8]>| SpanData {
-        trace_id: span.trace.to_vec(),
-        span_id: id.to_vec(),
-        trace_state: span.state.clone(),
-        parent_span_id: parent.map(|parent| parent.to_vec()).unwrap_or_default(),
-        start_time_unix_nano: times.start,
-        end_time_unix_nano: times.end,
-        status: Some(SpanStatus::default()),
-        ..Default::default()
+    let end_time = SystemTime::now();
+    let start_time = end_time - call.took;
+    let context = |id: [u8; 8]| {
+        let state = span.state.parse().unwrap_or_default();
+        SpanContext::new(
+            TraceId::from_bytes(span.trace),
+            SpanId::from_bytes(id),
+            TraceFlags::SAMPLED,
+            false,
+            state,
+        )
     };
-    if let Some((name, attributes)) = inner {
-        let data = SpanData {
-            name: name.to_owned(),
-            kind: INTERNAL,
+
+    // The events belong to the child span if there is one.
+    let mut events = events(call, start_time, end_time);
+    if let Some((name, attributes)) = inner(call) {
+        tracer.send(SpanData {
+            span_context: context(new_span()),
+            parent_span_id: SpanId::from_bytes(span.id),
+            parent_span_is_remote: false,
+            span_kind: SpanKind::Internal,
+            name: name.into(),
+            start_time,
+            end_time,
             attributes,
-            events: inner_events,
-            flags: LOCAL_FLAGS,
-            ..data(new_span(), Some(span.id))
-        };
-        tracer.send(Finished { is_call: false, data });
+            dropped_attributes_count: 0,
+            events: std::mem::take(&mut events),
+            links: SpanLinks::default(),
+            status: Status::Unset,
+            instrumentation_scope: InstrumentationScope::builder(INNER_SCOPE).build(),
+        });
     }
+
     let method = call.path.strip_prefix('/').unwrap_or(call.path);
-    let mut attributes = vec![KeyValue::new("rpc.method", method), KeyValue::new("rpc.system.name", "grpc")];
+    let mut attributes =
+        vec![KeyValue::new("rpc.method", method.to_owned()), KeyValue::new("rpc.system.name", "grpc")];
     if let Some(own) = call.peer.own {
-        attributes.push(KeyValue::new("server.address", own.ip().to_string().as_str()));
+        attributes.push(KeyValue::new("server.address", own.ip().to_string()));
         attributes.push(KeyValue::new("server.port", i64::from(own.port())));
     }
     attributes.push(KeyValue::new("rpc.response.status_code", code_name(call.code)));
-    let status = match is_fault(call.code) {
-        true => SpanStatus { code: 2, message: call.message.to_owned() },
-        false => SpanStatus::default(),
-    };
-    let data = SpanData {
-        name: method.to_owned(),
-        kind: SERVER,
+
+    tracer.send(SpanData {
+        span_context: context(span.id),
+        parent_span_id: span.parent.map_or(SpanId::INVALID, SpanId::from_bytes),
+        parent_span_is_remote: true,
+        span_kind: SpanKind::Server,
+        name: method.to_owned().into(),
+        start_time,
+        end_time,
         attributes,
+        dropped_attributes_count: 0,
         events,
-        status: Some(status),
-        flags: REMOTE_FLAGS,
-        ..data(span.id, span.parent)
-    };
-    tracer.send(Finished { is_call: true, data });
+        links: SpanLinks::default(),
+        status: if is_fault(call.code) { Status::error(call.message.to_owned()) } else { Status::Unset },
+        instrumentation_scope: InstrumentationScope::builder(CALL_SCOPE)
+            .with_version(CALL_SCOPE_VERSION)
+            .build(),
+    });
 }
 
-/// The start and end of a call, in nanoseconds since the Unix epoch.
-struct Times {
-    start: u64,
-    end: u64,
-}
-
-impl Times {
-    fn of(call: &Ended<'_>) -> Self {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        Self { start: nanos(now.saturating_sub(call.took)), end: nanos(now) }
+fn events(call: &Ended<'_>, start_time: SystemTime, end_time: SystemTime) -> SpanEvents {
+    let mut span_events = SpanEvents::default();
+    if let Some(proposed) = call.stages.proposed {
+        let sent = end_time.min(start_time + proposed.saturating_duration_since(call.started));
+        span_events.events.push(Event::new("Send raft proposal", sent, Vec::new(), 0));
+        span_events.events.push(Event::new("Receive raft result", end_time, Vec::new(), 0));
     }
+    span_events
 }
 
-fn events(call: &Ended<'_>, times: &Times) -> Vec<Event> {
-    let Some(proposed) = call.stages.proposed else { return Vec::new() };
-    let waited = proposed.saturating_duration_since(call.started).as_nanos();
-    let sent = times.start.saturating_add(u64::try_from(waited).unwrap_or(u64::MAX)).min(times.end);
-    vec![
-        Event { time_unix_nano: sent, name: "Send raft proposal".to_owned() },
-        Event { time_unix_nano: times.end, name: "Receive raft result".to_owned() },
-    ]
+/// Converts an etcd key to a string attribute, replacing invalid UTF-8. Long keys are truncated to bound memory use, because
+/// the export queue limits only the number of spans and not their size.
+fn key_attribute(name: &'static str, key: &[u8]) -> KeyValue {
+    KeyValue::new(name, String::from_utf8_lossy(&key[..key.len().min(MAX_KEY_BYTES)]).into_owned())
 }
 
 /// Returns the name and attributes of a call's child span, if it has one.
@@ -104,8 +112,8 @@ fn inner(call: &Ended<'_>) -> Option<(&'static str, Vec<KeyValue>)> {
         "/etcdserverpb.KV/Range" => {
             let message = pb::RangeRequest::decode(request).ok()?;
             let attributes = vec![
-                KeyValue::new("range_begin", &message.key[..]),
-                KeyValue::new("range_end", &message.range_end[..]),
+                key_attribute("range_begin", &message.key),
+                key_attribute("range_end", &message.range_end),
                 KeyValue::new("rev", message.revision),
                 KeyValue::new("limit", message.limit),
                 KeyValue::new("count_only", message.count_only),
@@ -115,13 +123,13 @@ fn inner(call: &Ended<'_>) -> Option<(&'static str, Vec<KeyValue>)> {
         }
         "/etcdserverpb.KV/Put" => {
             let message = pb::PutRequest::decode(request).ok()?;
-            ("put", vec![KeyValue::new("key", &message.key[..])])
+            ("put", vec![key_attribute("key", &message.key)])
         }
         "/etcdserverpb.KV/DeleteRange" => {
             let message = pb::DeleteRangeRequest::decode(request).ok()?;
             let attributes = vec![
-                KeyValue::new("range_begin", &message.key[..]),
-                KeyValue::new("range_end", &message.range_end[..]),
+                key_attribute("range_begin", &message.key),
+                key_attribute("range_end", &message.range_end),
             ];
             ("delete_range", attributes)
         }
@@ -169,8 +177,8 @@ fn txn(message: &pb::TxnRequest) -> Vec<KeyValue> {
     let changed = message.success.iter().map(key_of).find(|key| !key.is_empty());
     let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     vec![
-        KeyValue::new("compare_first_key", &compared.unwrap_or_default()[..]),
-        KeyValue::new("success_first_key", &changed.unwrap_or_default()[..]),
+        key_attribute("compare_first_key", &compared.unwrap_or_default()),
+        key_attribute("success_first_key", &changed.unwrap_or_default()),
         KeyValue::new("success_first_type", kind.unwrap_or_default()),
         KeyValue::new("success_first_lease", lease.unwrap_or(-1)),
         KeyValue::new("compare_len", count(message.compare.len())),

@@ -6,24 +6,27 @@
 //!
 //! The contents of the spans are defined by the code that uses this module.
 //!
+//! The SDK's propagator is not used, because it accepts a `traceparent` with IDs that are too short, which etcd ignores.
+//!
 //! **Source**: etcd `server/embed/config_tracing.go`; W3C Trace Context.
 
+mod collector;
 mod environment;
 mod export;
-pub mod message;
 mod settings;
 
 use std::cell::RefCell;
 
 use env::real::OsRandom;
 use env::{Random, SeededRandom};
+use opentelemetry::KeyValue;
+use opentelemetry_sdk::trace::SpanData;
 
 use crate::log;
-use export::{Exporter, Target};
-use message::{KeyValue, Resource};
+use collector::Target;
+use export::Exporter;
 
 pub use environment::Environment;
-pub use export::Finished;
 pub use settings::Tracing;
 
 /// The trace context of a call that is being traced.
@@ -133,17 +136,17 @@ impl Tracer {
     /// If the TLS files of those settings cannot be loaded, it logs a warning and returns `None`.
     ///
     /// # Errors
-    /// Fails if the exporter thread cannot be started.
+    /// Fails if the exporter's runtime cannot be created.
     pub fn start(config: &Tracing, environment: Environment) -> std::io::Result<Option<Self>> {
         if !config.enabled {
             return Ok(None);
         }
         let mut attributes = Vec::new();
         if !config.instance_id.is_empty() {
-            attributes.push(KeyValue::new("service.instance.id", config.instance_id.as_str()));
+            attributes.push(KeyValue::new("service.instance.id", config.instance_id.clone()));
         }
-        attributes.push(KeyValue::new("service.name", config.service_name.as_str()));
-        let more = environment.attributes.iter().map(|(name, value)| KeyValue::new(name, value.as_str()));
+        attributes.push(KeyValue::new("service.name", config.service_name.clone()));
+        let more = environment.attributes.into_iter().map(|(name, value)| KeyValue::new(name, value));
         attributes.extend(more);
         let connector = |settings| tls::Connector::new(&settings, &["h2"], log::tls_report());
         let tls = match environment.tls.map(connector).transpose() {
@@ -156,7 +159,7 @@ impl Tracer {
         };
         let target = Target {
             address: config.address.clone(),
-            resource: Resource { attributes },
+            resource: attributes,
             headers: environment.headers,
             tls,
         };
@@ -200,7 +203,7 @@ impl Tracer {
     }
 
     /// Queues a finished span for export.
-    pub fn send(&self, span: Finished) {
+    pub fn send(&self, span: SpanData) {
         self.exporter.send(span);
     }
 }

@@ -11,9 +11,12 @@ use bytes::Bytes;
 use http2::{Field, Head};
 use interop::block_on;
 use interop::member::{Member, free_port};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::KeyValue;
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use server::otlp::message::{ExportRequest, Kind, SpanData};
 use tokio::net::TcpListener;
 
 use crate::observability::{alike, plain};
@@ -21,7 +24,7 @@ use crate::observability::{alike, plain};
 #[derive(Default)]
 struct Collected {
     service: Vec<String>,
-    spans: Vec<SpanData>,
+    spans: Vec<Span>,
 }
 
 /// Collects spans until the test ends.
@@ -43,7 +46,7 @@ async fn collect(listener: TcpListener, collected: Rc<RefCell<Collected>>) {
                     }
                     // The message must not be compressed.
                     assert_eq!(message.first(), Some(&0));
-                    let export = ExportRequest::decode(&message[5..]).expect("a request of OTLP");
+                    let export = ExportTraceServiceRequest::decode(&message[5..]).expect("a request of OTLP");
                     let mut collected = collected.borrow_mut();
                     for part in export.resource_spans {
                         let attributes =
@@ -64,17 +67,17 @@ async fn collect(listener: TcpListener, collected: Rc<RefCell<Collected>>) {
     }
 }
 
-fn value(pair: &server::otlp::message::KeyValue) -> String {
-    match pair.value.as_ref().and_then(|value| value.kind.as_ref()) {
-        Some(Kind::Text(text)) => text.clone(),
-        Some(Kind::Flag(flag)) => flag.to_string(),
-        Some(Kind::Int(number)) => number.to_string(),
-        None => String::new(),
+fn value(pair: &KeyValue) -> String {
+    match pair.value.as_ref().and_then(|value| value.value.as_ref()) {
+        Some(Value::StringValue(text)) => text.clone(),
+        Some(Value::BoolValue(flag)) => flag.to_string(),
+        Some(Value::IntValue(number)) => number.to_string(),
+        _ => String::new(),
     }
 }
 
 /// Normalizes a span by removing what varies between runs.
-fn shape(span: &SpanData) -> String {
+fn shape(span: &Span) -> String {
     let attributes: Vec<String> = span
         .attributes
         .iter()
@@ -168,7 +171,7 @@ fn calls_of_traced_callers_are_spans() -> anyhow::Result<()> {
             ensure!(span.start_time_unix_nano <= span.end_time_unix_nano, "{span:?}");
             ensure!(!format!("{span:?}").contains("hidden"));
         }
-        let calls: Vec<&SpanData> = spans.iter().filter(|span| span.name.contains('/')).collect();
+        let calls: Vec<&Span> = spans.iter().filter(|span| span.name.contains('/')).collect();
         ensure!(calls.iter().all(|span| hex(&span.parent_span_id) == PARENT), "{calls:?}");
         // Each internal span is enclosed by the span of its RPC.
         for inner in spans.iter().filter(|span| !span.name.contains('/')) {
@@ -200,7 +203,7 @@ fn calls_of_traced_callers_are_spans() -> anyhow::Result<()> {
 #[test]
 fn at_the_full_rate_every_call_is_traced() -> anyhow::Result<()> {
     let spans = traced(&plain(), "1000000")?.spans;
-    let puts: Vec<&SpanData> = spans.iter().filter(|span| span.name == "etcdserverpb.KV/Put").collect();
+    let puts: Vec<&Span> = spans.iter().filter(|span| span.name == "etcdserverpb.KV/Put").collect();
     // One put has no parent and one has a sampled parent. The put with an unsampled parent is not traced.
     ensure!(puts.len() == 2, "{puts:?}");
     ensure!(puts.iter().filter(|span| span.parent_span_id.is_empty()).count() == 1);
