@@ -3,8 +3,10 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+from harness.checks import CheckError, wait_for
+from harness.processes import run
+
 from .namespace import Namespace
-from .processes import run, wait_for
 
 CHART = Path(__file__).with_name("chart")
 RELEASE = "store"
@@ -32,7 +34,7 @@ class Applications:
             wait_for("the authorizer to know every RoleBinding", self.is_authorizer_current)
             if must_have_release:
                 self.upgrade()
-        except (TimeoutError, RuntimeError) as error:
+        except (CheckError, TimeoutError, RuntimeError) as error:
             yield str(error)
 
     def is_informer_current(self) -> bool:

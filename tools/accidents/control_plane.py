@@ -3,15 +3,17 @@
 import json
 import secrets
 import ssl
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import cached_property
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
+from harness.checks import TIMEOUT, wait_for
+from harness.members import Member, encode
+from harness.processes import Server, reserve_address, run
+
 from .informer import Informer
-from .member import Member, encode
-from .processes import TIMEOUT, Server, reserve_port, run, wait_for
 
 CONTROLLERS = (
     "namespace,garbagecollector,deployment,replicaset,serviceaccount,endpointslice,"
@@ -20,16 +22,16 @@ CONTROLLERS = (
 
 
 class ControlPlane:
-    def __init__(self, binaries: Path, directory: Path, has_informer: bool = False) -> None:
+    def __init__(self, stack: ExitStack, binaries: Path, directory: Path, has_informer: bool = False) -> None:
         self.binaries = binaries
         self.informer = Informer(binaries / "informer") if has_informer else None
         self.directory = directory
-        self.api_server = Server(binaries / "kube-apiserver", directory)
-        self.controllers = Server(binaries / "kube-controller-manager", directory)
-        self.reservation = reserve_port()
-        self.port = self.reservation.getsockname()[1]
+        self.api_server = Server([binaries / "kube-apiserver"], directory / "kube-apiserver.log")
+        self.controllers = Server([binaries / "kube-controller-manager"], directory / "kube-controller-manager.log")
+        self.address = reserve_address(stack)
         self.token = secrets.token_hex()
         self.certificate = directory / "certs/apiserver.crt"
+        stack.callback(self.close)
 
     def start(self, member: Member, key_root: str) -> None:
         signing_key = self.directory / "signing.key"
@@ -50,7 +52,7 @@ class ControlPlane:
             f"--encryption-provider-config={encryption}",
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
-            f"--secure-port={self.port}",
+            f"--secure-port={self.address.partition(':')[2]}",
             "--permit-address-sharing",
             f"--cert-dir={self.certificate.parent}",
             f"--token-auth-file={tokens}",
@@ -62,7 +64,8 @@ class ControlPlane:
             "--endpoint-reconciler-type=none",
             "--enable-priority-and-fairness=false",
         ]
-        self.api_server.start(flags, lambda: self.exists("/readyz") and self.exists("/api/v1/namespaces/default"))
+        self.api_server.start(*flags)
+        self.api_server.wait_until(lambda: self.exists("/readyz") and self.exists("/api/v1/namespaces/default"))
 
     def run_controllers(self) -> None:
         """Starts the controllers if they are stopped, and waits until the garbage collector has removed an orphan."""
@@ -80,7 +83,8 @@ class ControlPlane:
             "--pvclaimbinder-sync-period=1s",
         ]
         first = self.create_orphan()
-        self.controllers.start(flags, lambda: not self.exists(first))
+        self.controllers.start(*flags)
+        self.controllers.wait_until(lambda: not self.exists(first))
 
         # This one is queued after everything that the collector found at its start.
         second = self.create_orphan()
@@ -88,7 +92,7 @@ class ControlPlane:
 
     @cached_property
     def kubeconfig(self) -> Path:
-        cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": str(self.certificate)}
+        cluster = {"server": f"https://{self.address}", "certificate-authority": str(self.certificate)}
         return self.write_config(
             "Config",
             apiVersion="v1",
@@ -101,9 +105,8 @@ class ControlPlane:
     def close(self) -> None:
         if self.informer:
             self.informer.stop()
-        self.controllers.stop()
-        self.api_server.stop()
-        self.reservation.close()
+        self.controllers.kill()
+        self.api_server.kill()
 
     def create_orphan(self) -> str:
         path = "/api/v1/namespaces/default/configmaps"
@@ -131,7 +134,7 @@ class ControlPlane:
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": content_type}
 
-        with closing(HTTPSConnection("127.0.0.1", self.port, timeout=TIMEOUT, context=context)) as connection:
+        with closing(HTTPSConnection(self.address, timeout=TIMEOUT, context=context)) as connection:
             connection.request(method, path, json.dumps(body).encode() if body else None, headers)
             response = connection.getresponse()
             return response.status, response.read()

@@ -55,8 +55,8 @@ class Evidence:
             self.known_until = self.journal.sync()
             self.earlier_objects = self.member.wait_for_upload()
         if self.left == Left.STALE_ARCHIVE:
-            self.member.server.stop()
-            self.member.start(with_backup=False)
+            self.member.kill()
+            self.member.launch(with_backup=False)
 
     def after_accident(self) -> None:
         if self.left == Left.NEW_SNAPSHOT:

@@ -4,7 +4,7 @@ from pathlib import Path
 from subprocess import PIPE, Popen
 from threading import Timer
 
-from .processes import TIMEOUT
+from harness.checks import TIMEOUT
 
 
 class Informer:

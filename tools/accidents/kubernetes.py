@@ -3,13 +3,14 @@
 from collections.abc import Iterator
 from random import Random
 
+from harness.checks import wait_for
+
 from .applications import Applications
 from .case import WITH_WHOLE_ACCIDENT, Accident, Case, Left
 from .control_plane import ControlPlane
 from .journal import Journal
 from .namespace import CRD, Namespace, pod_spec
 from .neighbour import Neighbour
-from .processes import wait_for
 
 # These accidents happen on a busy cluster, and their user searches all of it.
 AMID_OTHER_DELETIONS = {Accident.LOOP, Accident.DELETE_ALL, Accident.UNINSTALL}
@@ -137,7 +138,7 @@ class Kubernetes:
             self.work(shop)
 
     def before_confirmation(self) -> None:
-        self.plane.controllers.stop()
+        self.plane.controllers.kill()
 
     def resume(self) -> None:
         self.plane.run_controllers()

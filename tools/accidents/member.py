@@ -1,20 +1,15 @@
 """A cluster of one member, used through its JSON gateway."""
 
-import json
 import re
-from base64 import b64encode
-from contextlib import closing
-from http.client import HTTPConnection
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
-from .processes import TIMEOUT, Server, reserve_port, run, wait_for
+from harness import members
+from harness.checks import TIMEOUT, wait_for
+from harness.members import encode
+from harness.processes import run
 
 SNAPSHOT_COUNT = 20
-
-
-def encode(text: str) -> str:
-    return b64encode(text.encode()).decode()
 
 
 def key_range(prefix: str) -> dict[str, str]:
@@ -22,51 +17,25 @@ def key_range(prefix: str) -> dict[str, str]:
     return {"key": encode(prefix or "\0"), "range_end": encode(end)}
 
 
-class Member:
-    def __init__(self, binaries: Path, directory: Path) -> None:
+class Member(members.Member):
+    def __init__(self, stack: ExitStack, binaries: Path, directory: Path) -> None:
+        own = members.on_loopback(stack, "default")
+        super().__init__([binaries / "etcd"], own, [own], directory, logs=directory)
+        stack.callback(self.kill)
         self.binaries = binaries
-        self.data = directory / "data"
         self.archive = directory / "archive"
-        self.server = Server(binaries / "etcd", directory)
-        self.ports = [reserve_port(), reserve_port()]
-        self.url, self.peer_url = (f"http://127.0.0.1:{port.getsockname()[1]}" for port in self.ports)
 
-    def start(self, *, with_backup: bool, purges_wal: bool = False) -> None:
-        flags = [
-            f"--data-dir={self.data}",
-            f"--listen-client-urls={self.url}",
-            f"--advertise-client-urls={self.url}",
-            f"--listen-peer-urls={self.peer_url}",
-            f"--initial-advertise-peer-urls={self.peer_url}",
-            f"--initial-cluster=default={self.peer_url}",
-        ]
+    def launch(self, *, with_backup: bool, purges_wal: bool = False) -> None:
+        flags = []
         if with_backup:
             flags += [f"--backup-url={self.archive.as_uri()}", "--backup-interval=200ms"]
         if purges_wal:
             flags += ["--max-wals=1", f"--snapshot-count={SNAPSHOT_COUNT}"]
 
-        self.server.start(flags, self.revision)
+        self.start(*flags)
+        self.wait_until_serving()
         if with_backup:
             wait_for("the first full backup", lambda: any(self.archive.glob("full/*.zst")))
-
-    def close(self) -> None:
-        self.server.stop()
-        for port in self.ports:
-            port.close()
-
-    def connect(self) -> HTTPConnection:
-        return HTTPConnection(self.url.removeprefix("http://"), timeout=TIMEOUT)
-
-    def call(self, method: str, **request: object) -> Any:
-        with closing(self.connect()) as connection:
-            connection.request("POST", f"/v3/{method}", json.dumps(request))
-            response = connection.getresponse()
-            if response.status != 200:
-                raise OSError(f"{method}: {response.read()!r}")
-            return json.load(response)
-
-    def revision(self) -> int:
-        return int(self.call("kv/range", key=encode("any"))["header"]["revision"])
 
     def put(self, values: dict[str, str], lease: int = 0) -> None:
         puts = [{"key": encode(key), "value": encode(value), "lease": lease} for key, value in values.items()]

@@ -2,8 +2,9 @@
 
 from typing import Any
 
+from harness.checks import wait_for
+
 from .control_plane import ControlPlane
-from .processes import wait_for
 
 CRD = "CustomResourceDefinition"
 CLUSTER_SCOPED = {"Namespace", "PersistentVolume", CRD}

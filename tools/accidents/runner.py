@@ -3,7 +3,7 @@
 import shutil
 import traceback
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -38,12 +38,12 @@ class Runner:
         store = self.binaries if cluster.store == "retcd" else self.cache / "etcd" / cluster.store
         with ExitStack() as stack:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="accidents-")))
-            member = stack.enter_context(closing(Member(store, directory)))
-            member.start(with_backup=cluster.has_backup, purges_wal=cluster.purges_wal)
+            member = Member(stack, store, directory)
+            member.launch(with_backup=cluster.has_backup, purges_wal=cluster.purges_wal)
 
             plane = None
             if cluster.key_root:
-                plane = stack.enter_context(closing(ControlPlane(self.cache / "k8s", directory, self.has_informer)))
+                plane = ControlPlane(stack, self.cache / "k8s", directory, self.has_informer)
                 plane.start(member, cluster.key_root)
             return [case.seed for case in cases if not self.passes(case, member, plane, directory)]
 

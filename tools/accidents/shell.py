@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from .processes import TIMEOUT
+from harness.checks import TIMEOUT
 
 PROMPT = re.compile(r"(Which incident[^\n]*\? |\[y/N\] )\Z")
 ESCAPE_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")

@@ -9,10 +9,11 @@ from enum import StrEnum
 from pathlib import Path
 from threading import Thread
 
+from harness.processes import Command
+
 from . import patroni
-from .cluster import CERTIFICATE, PASSWORD, USER
+from .cluster import CERTIFICATE, PASSWORD, SCRATCH, USER
 from .observations import Kind, Observation, Sign, first_signs
-from .processes import SCRATCH, Command
 from .routes import Route, Routes
 
 SOURCES = Path(__file__).parent

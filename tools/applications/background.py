@@ -5,7 +5,9 @@ from collections import deque
 from itertools import count
 from threading import Thread
 
-from .cluster import Cluster, encode
+from harness.members import encode
+
+from .cluster import Cluster
 
 PUBLISH_PERIOD = 0.5
 COMPACTION_PERIOD = 2

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from signal import SIGKILL, SIGTERM
 
+from harness.checks import TIMEOUT
+
 from .applications import with_aetcd
-from .cluster import CLIENT_PORT, Cluster, Member, encode
-from .processes import TIMEOUT
+from .cluster import CLIENT_PORT, Cluster, Member
 from .routes import Route, Routes
 
 # The time between two steps of an operator.
@@ -138,7 +139,7 @@ def exceed_quota(site: Site) -> None:
     time.sleep(PAUSE_SECONDS)
 
     leader = site.cluster.leader()
-    revision = leader.call("kv/range", key=encode("any"))["header"]["revision"]
+    revision = leader.revision()
     try:
         leader.call("kv/compaction", revision=revision, physical=True)
     except OSError as error:

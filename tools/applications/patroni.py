@@ -5,9 +5,10 @@ import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from .cluster import CERTIFICATE, PASSWORD, USER
+from harness.processes import Command
+
+from .cluster import CERTIFICATE, PASSWORD, SCRATCH, USER
 from .observations import Kind, Observation
-from .processes import SCRATCH, Command
 
 
 def command(endpoints: list[str], is_secure: bool, cache: Path) -> Command:

@@ -5,8 +5,9 @@ import sys
 from enum import StrEnum
 from pathlib import Path
 
-from .cluster import CERTIFICATE, CLIENT_PORT, Cluster
-from .processes import SCRATCH, Server, wait_for
+from harness.processes import Server
+
+from .cluster import CERTIFICATE, CLIENT_PORT, SCRATCH, Cluster
 
 HAPROXY_PORT = 2379
 PROXY_PORT = 23790
@@ -90,10 +91,9 @@ def listening(server: Server, port: int) -> Server:
     """Starts the server, and returns it once it accepts connections."""
 
     def accepts() -> bool:
-        server.check()
         with socket.create_connection(("127.0.0.1", port)):
             return True
 
     server.start()
-    wait_for(f"port {port}", accepts)
+    server.wait_until(accepts)
     return server

@@ -11,12 +11,14 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.checks import TIMEOUT
+from harness.processes import Command, run
+
 from .applications import CALL_TIMEOUT, RunningApplication
 from .background import Publisher, start_compactions
-from .cluster import Cluster
+from .cluster import SCRATCH, Cluster
 from .events import Event, Site
 from .observations import Summary, Timeline, summarise
-from .processes import SCRATCH, TIMEOUT, Command, run
 from .routes import Routes
 from .scenarios import SCENARIOS, Scenario
 
@@ -66,7 +68,7 @@ def main() -> None:
     assert os.getppid() == 1, "a trial changes the network, and needs its own namespaces"
     binaries, cache, result = map(Path, sys.argv[2:])
 
-    run(f"mount -t tmpfs none {SCRATCH}")
+    run("mount", "-t", "tmpfs", "none", SCRATCH)
     trial = Trial(SCENARIOS[sys.argv[1]], binaries, cache, logs=result.parent)
     trial.start()
     result.write_bytes(pickle.dumps(trial.run()))

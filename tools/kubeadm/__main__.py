@@ -8,8 +8,9 @@ import tempfile
 from argparse import ArgumentParser, ArgumentTypeError
 from pathlib import Path
 
+from harness.checks import CheckError, require
+
 from . import backup, install, maintenance, migration, replacement, restore, undo
-from .checks import CheckError, require
 from .cluster import Cluster
 from .machines import ROOT, Machines
 from .software import Kubernetes, Retcd
@@ -40,7 +41,7 @@ def phases(text: str) -> list[str]:
 
 
 def run(cluster: Cluster, names: list[str]) -> None:
-    running = cluster.machines.kube_node("in", "true").status == 0
+    running = cluster.machines.kube_node("in", "true").returncode == 0
     require(running or names[0] == "install", "no cluster is running: begin with the phase install, and pass --keep")
 
     for name in names:
@@ -82,7 +83,7 @@ def main() -> int:
     machines = Machines(data=data, logs=ROOT / "target/kubeadm-logs" / data.name)
     stop = f"KUBE_NODE={machines.data} tools/kube-node stop"
     if options.phases[0] == "install":
-        if machines.kube_node("in", "true").status == 0:
+        if machines.kube_node("in", "true").returncode == 0:
             parser.error(f"a cluster is still running. Continue with --phases, or stop it: {stop}")
         shutil.rmtree(machines.logs, ignore_errors=True)
     machines.logs.mkdir(parents=True, exist_ok=True)

@@ -1,9 +1,10 @@
 """The continuous backup to MinIO."""
 
-from .checks import replace, require, wait_until
+from harness.checks import replace, require
+
 from .cluster import MANIFEST, Cluster
 from .editing import add_entry, edit_configuration
-from .machines import CACHE, SERVICES, Node
+from .machines import CACHE, SERVICES, Node, wait_until
 
 SECTION = "Set up the backup"
 CHANGE = "Change the manifest later"

@@ -7,8 +7,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 
-from .checks import replace, require, wait_until
-from .machines import ROOT, Machines, Node
+from harness.checks import replace, require
+
+from .machines import ROOT, Machines, Node, wait_until
 from .page import Page
 from .software import CONTROL_PLANE, Kubernetes, Retcd
 from .workload import CLIENTS, Workload

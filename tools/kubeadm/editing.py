@@ -4,7 +4,8 @@ import re
 import textwrap
 from collections.abc import Callable
 
-from .checks import require
+from harness.checks import require
+
 from .cluster import Cluster
 
 EDIT_CONFIGURATION = "kubectl --namespace kube-system edit configmap kubeadm-config"

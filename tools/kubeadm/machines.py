@@ -2,12 +2,13 @@
 
 import os
 import shlex
-import subprocess
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from .checks import TIMEOUT, CheckError, require
+from harness.checks import require, wait_for
+from harness.processes import Output, run
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("RETCD_CACHE", ROOT / ".cache")).resolve()
@@ -15,12 +16,12 @@ CACHE = Path(os.environ.get("RETCD_CACHE", ROOT / ".cache")).resolve()
 SERVICES = "10.90.0.1"
 """The address of the load balancer and of MinIO, which run on no node."""
 
+TIMEOUT = 600
+"""Seconds that any command or wait may take."""
 
-@dataclass(frozen=True)
-class Output:
-    status: int
-    text: str
-    errors: str
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    wait_for(what, condition, timeout=TIMEOUT, period=1)
 
 
 class Machines:
@@ -34,21 +35,14 @@ class Machines:
             print(text, file=transcript)
 
     def kube_node(self, *arguments: str | Path, stdin: str = "") -> Output:
-        command = [ROOT / "tools/kube-node", *arguments]
         environment = os.environ | {"KUBE_NODE": str(self.data), "NODES": str(len(self.nodes))}
-        try:
-            done = subprocess.run(
-                command, env=environment, input=stdin, capture_output=True, text=True, timeout=TIMEOUT
-            )
-        except subprocess.TimeoutExpired as error:
-            raise CheckError(f"no result after {TIMEOUT} s: {arguments[-1]}\n{error.stderr!r}") from error
-        return Output(status=done.returncode, text=done.stdout, errors=done.stderr)
+        return run(ROOT / "tools/kube-node", *arguments, stdin=stdin, env=environment, timeout=TIMEOUT, check=False)
 
     def control(self, *arguments: str | Path) -> None:
         command = shlex.join(map(str, arguments))
         self.note(f"{time.strftime('%T')} kube-node {command}")
         output = self.kube_node(*arguments)
-        require(output.status == 0, f"kube-node {command}:\n{output.text}{output.errors}")
+        require(output.returncode == 0, f"kube-node {command}:\n{output.stdout}{output.stderr}")
 
     def serve(self, name: str, *command: str | Path) -> None:
         """Starts a process beside the nodes. It ends with them."""
@@ -75,21 +69,22 @@ class Node:
         return self.machines.kube_node("on", str(self.number), "bash", "-euo", "pipefail", "-c", script, stdin=stdin)
 
     def succeeds(self, script: str) -> bool:
-        return self.attempt(script).status == 0
+        return self.attempt(script).returncode == 0
 
     def query(self, script: str, stdin: str = "") -> str:
         output = self.attempt(script, stdin)
-        require(output.status == 0, f"{self.name}: {script}\n{output.text}{output.errors}")
-        return output.text
+        require(output.returncode == 0, f"{self.name}: {script}\n{output.stdout}{output.stderr}")
+        return output.stdout
 
     def run(self, script: str, settings: str = "") -> str:
         """Runs and records a script that must succeed. Returns standard output."""
         self.machines.note(f"{time.strftime('%T')} {self.name}# {script}")
         output = self.attempt(f"{settings}\n{script}")
 
-        self.machines.note(output.errors + output.text)
-        require(output.status == 0, f"{self.name}: exit code {output.status}: {script}\n{output.errors}{output.text}")
-        return output.text
+        printed = output.stderr + output.stdout
+        self.machines.note(printed)
+        require(output.returncode == 0, f"{self.name}: exit code {output.returncode}: {script}\n{printed}")
+        return output.stdout
 
     def read(self, path: str) -> str:
         return self.query(f"cat {path}")

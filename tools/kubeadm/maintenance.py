@@ -2,11 +2,12 @@
 
 import json
 
+from harness.checks import require
+
 from .backup import check_backup
-from .checks import require, wait_until
 from .cluster import COMPONENTS, Cluster, containers
 from .install import install_binaries, load_images
-from .machines import Node
+from .machines import Node, wait_until
 from .software import CONTROL_PLANE
 
 UPGRADE = "Upgrade Kubernetes"
@@ -34,10 +35,10 @@ def require_renewed(node: Node, old: list[str]) -> None:
 def runs_wanted_pods(node: Node) -> bool:
     """A new kubelet can compute other UIDs for the same manifests, and then replaces the pods."""
     listed = node.attempt(f"kubectl --request-timeout 10s get --raw /api/v1/nodes/{node.name}/proxy/pods")
-    if listed.status != 0:
+    if listed.returncode != 0:
         return False
 
-    uids = {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in json.loads(listed.text)["items"] or []}
+    uids = {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in json.loads(listed.stdout)["items"] or []}
     running = json.loads(node.query("crictl --timeout 60s ps --output json"))["containers"]
     started = {container["labels"]["io.kubernetes.pod.uid"] for container in running}
     return all(uids.get(f"{component}-{node.name}") in started for component in COMPONENTS)
@@ -48,7 +49,7 @@ def upgrade_kubelet(cluster: Cluster, node: Node) -> None:
     node.run("systemctl restart kubelet")
 
     version = f"kubectl get node {node.name} --output 'jsonpath={{.status.nodeInfo.kubeletVersion}}'"
-    wait_until("the new kubelet reports", lambda: node.attempt(version).text == f"v{cluster.upgraded.version}")
+    wait_until("the new kubelet reports", lambda: node.attempt(version).stdout == f"v{cluster.upgraded.version}")
     wait_until("the new kubelet runs its pods", lambda: runs_wanted_pods(node))
 
     cluster.wait_until_serving([node])

@@ -2,7 +2,8 @@
 
 import re
 
-from .checks import replace, require
+from harness.checks import replace, require
+
 from .cluster import MANIFEST, Cluster, etcd_image
 from .editing import edit_configuration, remove_entry, set_entry
 from .machines import ROOT, Node

@@ -4,7 +4,7 @@ import re
 import textwrap
 from pathlib import Path
 
-from .checks import require
+from harness.checks import require
 
 BLOCK = re.compile(r"^ *```\w+\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 

@@ -1,10 +1,11 @@
 """Resets a node and joins it again, once while it is healthy and once after it has failed."""
 
+from harness.checks import replace, require
+
 from .backup import check_backup, write_credentials
-from .checks import replace, require, wait_until
 from .cluster import Cluster
 from .install import join_command
-from .machines import Node
+from .machines import Node, wait_until
 
 SECTION = "Replace a failed node"
 

@@ -3,10 +3,11 @@
 import math
 import time
 
+from harness.checks import replace, require
+
 from .backup import check_backup, run_with_archive
-from .checks import replace, require, wait_until
 from .cluster import COMPONENTS, Cluster, containers
-from .machines import ROOT, Node
+from .machines import ROOT, Node, wait_until
 from .page import Page
 from .workload import CLOCK_TOLERANCE
 

@@ -2,12 +2,12 @@
 
 import os
 import shutil
-import subprocess
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from .checks import require
+from harness.processes import run
+
 from .machines import CACHE, ROOT
 
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
@@ -19,9 +19,7 @@ LOADER = "/lib64/ld-linux-x86-64.so.2"
 
 
 def call(*command: str | Path, **environment: str) -> str:
-    done = subprocess.run(command, env=os.environ | environment, capture_output=True, text=True)
-    require(done.returncode == 0, f"{' '.join(map(str, command))}:\n{done.stdout}{done.stderr}")
-    return done.stdout.strip()
+    return run(*command, env=os.environ | environment, timeout=None).stdout.strip()
 
 
 def write_image(archive: Path, name: str, program: Path, path: str) -> Path:

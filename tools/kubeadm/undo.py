@@ -4,9 +4,10 @@ import json
 import re
 from pathlib import Path
 
-from .checks import replace, require, wait_until
+from harness.checks import replace, require
+
 from .cluster import Cluster, containers
-from .machines import ROOT, Node
+from .machines import ROOT, Node, wait_until
 from .page import Page
 
 KUBECTL = "kubectl --namespace shop"

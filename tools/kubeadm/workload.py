@@ -7,9 +7,10 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from harness.checks import require
+
 from . import writer
-from .checks import require, wait_until
-from .machines import Machines, Node
+from .machines import Machines, Node, wait_until
 
 CLIENTS = (writer.EtcdClient.name, writer.ApiClient.name)
 PREFIXES = (writer.KEY_PREFIX, f"/registry/configmaps/{writer.NAMESPACE}/")

@@ -6,7 +6,7 @@ import signal
 import sys
 from pathlib import Path
 
-from kubeadm.checks import CheckError
+from harness.checks import CheckError
 
 from .cluster import Cluster
 from .further_steps import FURTHER_PROCEDURES

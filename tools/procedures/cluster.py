@@ -5,7 +5,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from kubeadm.checks import replace, require
+from harness.checks import replace, require
 from kubeadm.page import Page
 
 from .machines import PATH, Machine, Site, eventually, run

@@ -3,7 +3,7 @@
 import json
 import re
 
-from kubeadm.checks import require
+from harness.checks import require
 
 from .cluster import Cluster, block
 from .machines import Machine, eventually

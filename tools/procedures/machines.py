@@ -4,12 +4,12 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from kubeadm.checks import CheckError
+from harness import processes
+from harness.checks import CheckError, require, wait_for
 
 TIMEOUT = 240
 """Seconds that any command or wait may take."""
@@ -20,31 +20,20 @@ SUDO = '#!/bin/sh\n[ "$1" != -E ] || shift\nexec "$@"\n'
 
 def run(script: str, prefix: tuple[str, ...] = (), cwd: Path | None = None, **variables: str) -> str:
     """Runs a script with bash, and returns all its output. Raises `CheckError` if it fails."""
-    result = subprocess.run(
-        [*prefix, "timeout", str(TIMEOUT), "bash", "-eo", "pipefail", "-c", script],
-        cwd=cwd,
-        env={"PATH": PATH} | variables,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
-    if result.returncode != 0:
-        raise CheckError(f"status {result.returncode} from:\n{script}\n{result.stdout}")
-    return result.stdout
+    bash = ["timeout", str(TIMEOUT), "bash", "-eo", "pipefail", "-c", f"exec < /dev/null 2>&1; {script}"]
+    output = processes.run(*prefix, *bash, cwd=cwd, env={"PATH": PATH} | variables, check=False)
+    require(output.returncode == 0, f"status {output.returncode} from:\n{script}\n{output.stdout}{output.stderr}")
+    return output.stdout
 
 
 def eventually(attempt: Callable[[], object]) -> None:
     """Repeats an attempt until it raises no `CheckError`."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            attempt()
-            return
-        except CheckError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.2)
+
+    def succeeds() -> bool:
+        attempt()
+        return True
+
+    wait_for("a repeated command", succeeds, tolerate=(CheckError,), timeout=TIMEOUT, period=0.2)
 
 
 class Machine:

@@ -4,7 +4,7 @@ import random
 import time
 from collections.abc import Callable
 
-from kubeadm.checks import CheckError
+from harness.checks import CheckError
 
 Shell = Callable[[str], str]
 

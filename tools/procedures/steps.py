@@ -7,7 +7,7 @@ Commands come from the pages. Only what a page says in prose is written here, an
 import re
 from collections.abc import Callable
 
-from kubeadm.checks import CheckError, require
+from harness.checks import CheckError, require
 
 from .cluster import TLS, Cluster, block
 from .machines import Machine, eventually
