@@ -170,8 +170,8 @@ impl Catalog {
     pub fn highest_revision(&self) -> i64 {
         let fulls = self.fulls.iter().map(|full| full.name.revision);
         let logs = self.logs.iter().filter_map(|log| log.name.revision);
-        let unarchived = self.claims.keys().filter_map(|line| Some(self.report(*line)?.unarchived?.revision));
-        fulls.chain(logs).chain(unarchived).max().unwrap_or_default()
+        let claimed = self.claims.keys().filter_map(|line| self.report(*line)?.revision);
+        fulls.chain(logs).chain(claimed).max().unwrap_or_default()
     }
 
     /// Returns the highest index of any object of a timeline.

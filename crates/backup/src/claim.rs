@@ -135,8 +135,8 @@ impl Claim {
         let before = self.own.report.take().unwrap_or_default();
         self.has_update |= is_first(self.until(), stored.1) || is_first(before.last_log, report.last_log);
         self.has_update |= before.unarchived.is_some() != report.unarchived.is_some();
-        self.has_update |=
-            Report { last_log: report.last_log, unarchived: report.unarchived, ..before } != report;
+        let Report { last_log, revision, unarchived, .. } = report;
+        self.has_update |= Report { last_log, revision, unarchived, ..before } != report;
         self.own.report = Some(report);
         (self.own.shipper.shipped, self.own.shipper.until) = stored;
     }

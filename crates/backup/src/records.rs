@@ -159,6 +159,9 @@ pub struct Report {
     pub encrypted: bool,
     /// The member's current backup errors.
     pub errors: Vec<String>,
+    /// The revision that the member has applied. A restore exceeds it even if all other objects of the timeline are lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
     /// Set while uploads fail or are overdue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unarchived: Option<Unarchived>,
@@ -498,6 +501,7 @@ mod tests {
             window_start: Moment(2000),
             encrypted: true,
             errors: vec!["no space".to_owned()],
+            revision: None,
             unarchived: None,
             clock_steps: Vec::new(),
             offline_changes: Vec::new(),
@@ -525,7 +529,9 @@ mod tests {
         let fixture = include_str!("../tests/golden/records-format-2/shipper-behind.json");
         let record: Renewal = read(fixture.as_bytes()).unwrap();
         assert_eq!(write(&record), fixture);
-        assert_eq!(record.report.unwrap().unarchived, Some(Unarchived { index: 60, revision: 54 }));
+        let report = record.report.unwrap();
+        assert_eq!(report.revision, Some(58));
+        assert_eq!(report.unarchived, Some(Unarchived { index: 60, revision: 54 }));
 
         let store = Store::in_memory();
         let fixture = include_str!("../tests/golden/records-format-2/line-with-ends.json");

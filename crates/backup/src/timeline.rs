@@ -605,7 +605,7 @@ mod tests {
         store.delete(&Name::Log(catalog.logs(2)[0].name)).await.unwrap();
 
         for unarchived in [None, Some(records::Unarchived { index: 9, revision: 700 })] {
-            let report = Some(records::Report { unarchived, ..Default::default() });
+            let report = Some(records::Report { revision: Some(710), unarchived, ..Default::default() });
             let claim = records::Renewal { report, ..Default::default() };
             store.put(&Name::Shipper { line: 2, epoch: 1 }, records::write(&claim)).await.unwrap();
 
@@ -613,7 +613,7 @@ mod tests {
             let planned = Timelines::read(&store, &catalog).await.unwrap().plan(&catalog, Target::Newest);
             assert_eq!(matches!(planned, Err(ChoiceError::Unrestorable { .. })), unarchived.is_some());
             assert_eq!(catalog.unexpected_gaps().len(), usize::from(unarchived.is_some()));
-            assert_eq!(catalog.highest_revision(), unarchived.map_or(50, |state| state.revision));
+            assert_eq!(catalog.highest_revision(), 710);
         }
     }
 

@@ -342,6 +342,7 @@ impl Shipping {
             Report {
                 last_log: state.last_log,
                 encrypted,
+                revision: Some(self.tap.revision()),
                 unarchived,
                 clock_steps,
                 offline_changes,

@@ -345,3 +345,35 @@ fn a_revert_refuses_a_time_after_the_end_of_an_earlier_timeline() -> anyhow::Res
     ensure!(refused.code == 1 && refused.stderr.contains("timeline 1 "), "{refused:?}");
     Ok(())
 }
+
+/// Regression test: the next restore got the revisions and the cluster ID of the lost timeline again.
+#[test]
+fn a_restore_exceeds_a_timeline_of_which_only_the_claim_is_left() -> anyhow::Result<()> {
+    for bump in [&[][..], &["--bump-revision=70000000000", "--mark-compacted"]] {
+        let place = Place::directory()?;
+        let mut member = start(&place)?;
+        put(&place, &member, 1, &["a"])?;
+        let cluster = format!("m1=http://{}", member.peer_authority());
+        let revision = |member: &Member| {
+            let answer: Value = serde_json::from_str(&run(member, &["get", "a", "-w", "json"])?)?;
+            answer["header"]["revision"].as_i64().context("no revision")
+        };
+
+        lose_disk(&mut member)?;
+        place.restore(&member, "m1", &cluster, bump)?;
+        member.run()?;
+        put(&place, &member, 2, &["b"])?;
+        let lost = revision(&member)?;
+        lose_disk(&mut member)?;
+
+        for (folder, part) in [("full", "-l2."), ("log/0", "-l2."), ("lines", "2.json")] {
+            objects(place.dir().join("archive").join(folder), part)?
+                .iter()
+                .try_for_each(std::fs::remove_file)?;
+        }
+        place.restore(&member, "m1", &cluster, &["--timeline=1", "--to-revision=2"])?;
+        member.run()?;
+        ensure!(revision(&member)? > lost, "{bump:?}: revision {lost} is used again");
+    }
+    Ok(())
+}
