@@ -258,9 +258,12 @@ impl ScratchRestore {
         loop {
             let started = Instant::now();
             contact.poll();
-            let catalog = self.store.survey_for(target, None).await?;
+            let mut catalog = self.store.survey_for(target, None).await?;
+            let planned = self.plan_in(&catalog, target, timeline).await;
+            // An earlier timeline gets no more entries, so there is nothing to wait for.
+            catalog.has_stopped_growing = planned.as_ref().is_ok_and(|plan| plan.line != timeline);
 
-            let delay = match self.plan_in(&catalog, target, timeline).await {
+            let delay = match planned {
                 Ok(plan) if !catalog.lists_logs_after(&plan.full.name) => {
                     return Err(RequestError::ArchiveTooLarge);
                 }
@@ -274,8 +277,9 @@ impl ScratchRestore {
                     Ok(_) => return Ok((catalog, plan)),
                     Err(unproven) => match unproven.cause {
                         Cause::UnorderedTimes => return Ok((catalog, plan)),
-                        // An earlier timeline gets no more entries, so there is nothing to wait for.
-                        Cause::EndsBeforeTime { .. } if plan.line == timeline => RequestError::NotArchivedYet,
+                        Cause::EndsBeforeTime { .. } if !catalog.has_stopped_growing => {
+                            RequestError::NotArchivedYet
+                        }
                         _ => return Err(unproven.into()),
                     },
                 },

@@ -65,7 +65,7 @@ pub struct Catalog {
     pub(crate) last_written_mark: Option<MarkName>,
     /// The record of that mark, after [`Store::read_further_signs`](crate::store::Store::read_newest_mark).
     pub(crate) newest_mark: Option<Mark>,
-    /// Whether the caller has waited for further uploads in vain. A [proof](crate::proof) then tolerates the usual loss.
+    /// Whether the caller expects no further uploads. A [proof](crate::proof) then tolerates the usual loss.
     pub has_stopped_growing: bool,
     /// Whether the archive has a manifest.
     pub has_manifest: bool,

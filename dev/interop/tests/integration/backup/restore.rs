@@ -324,6 +324,11 @@ fn a_revert_refuses_a_time_after_the_end_of_an_earlier_timeline() -> anyhow::Res
     let mut member = start(&place)?;
     put(&place, &member, 1, &["app/a"])?;
     let unarchived = during_outage(&place, || {
+        // A time up to two seconds after the end of a timeline is not refused.
+        let end = jiff::Timestamp::now();
+        let allowance = jiff::SignedDuration::from_millis(2100);
+        eventually("the allowance has passed", || Ok(jiff::Timestamp::now() > end + allowance))?;
+
         run(&member, &["put", "app/b", "value"])?;
         let time = jiff::Timestamp::now().to_string();
         member.kill()?;
@@ -343,6 +348,15 @@ fn a_revert_refuses_a_time_after_the_end_of_an_earlier_timeline() -> anyhow::Res
     let refused =
         ctl(&member).run(&["backup", "revert", "--prefix=app/", "--yes", "--to-time", &unarchived])?;
     ensure!(refused.code == 1 && refused.stderr.contains("timeline 1 "), "{refused:?}");
+
+    // A restore accepts the same times.
+    let latest = dry_run(&place, &["--timeline=1"])?;
+    let end: jiff::Timestamp = latest["completeUntil"].as_str().context("no end")?.parse()?;
+    for millis in [1, 1000, 2000] {
+        let time = (end + jiff::SignedDuration::from_millis(millis)).to_string();
+        let shown = run(&member, &["backup", "revert", "--prefix=app/", "--dry-run", "--to-time", &time])?;
+        ensure!(shown == "- app/b\n", "{time}: {shown}");
+    }
     Ok(())
 }
 
