@@ -356,10 +356,15 @@ impl Attempt<'_> {
             catalog.restorable_lines().any(|newer| newer > line && timelines.check(newer).is_none());
         let (parent, cause) = match last.filter(|_| !abandons_data) {
             Some(last) => (
-                Parent { line, index: last.last.index, revision: last.revision.unwrap_or_default() },
+                Parent {
+                    line,
+                    index: last.last.index,
+                    revision: last.revision.unwrap_or_default(),
+                    raised_by: None,
+                },
                 Cause::Returned,
             ),
-            None => (Parent { line, index: 0, revision: 0 }, Cause::Diverged),
+            None => (Parent { line, ..Parent::default() }, Cause::Diverged),
         };
         // Another member of this cluster may have just created the same new timeline.
         let is_same = |record: &LineRecord| {
@@ -389,12 +394,12 @@ impl Attempt<'_> {
         let of_cluster = self.lines.iter().rfind(|(_, record)| record.line.cluster == own_cluster);
         let (parent, cause) = match (self.restored_from, of_cluster) {
             (Some(parent), _) => (parent, Cause::Unknown),
-            (None, Some((line, _))) => (Parent { line: *line, index: 0, revision: 0 }, cause),
+            (None, Some((line, _))) => (Parent { line: *line, ..Parent::default() }, cause),
             (None, None) if self.manifest.cluster == own_cluster => {
                 return Ok(Decision::Begin(None, Cause::Unknown));
             }
             (None, None) if self.is_salvaged => {
-                (Parent { line: self.newest(), index: 0, revision: 0 }, Cause::Diverged)
+                (Parent { line: self.newest(), ..Parent::default() }, Cause::Diverged)
             }
             (None, None) => {
                 return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours: own_cluster });
@@ -643,7 +648,10 @@ mod tests {
         assert_eq!((first.line, first.gone_behind), (2, None));
         // A restored cluster begins its timeline, and loses its disks before it uploads anything.
         let manifest: Manifest = records::read(&store.get(&Name::Manifest).await.unwrap()).unwrap();
-        let origin = Origin { archive: manifest.archive, parent: Parent { line: 1, index: 5, revision: 4 } };
+        let origin = Origin {
+            archive: manifest.archive,
+            parent: Parent { line: 1, index: 5, revision: 4, raised_by: Some(0) },
+        };
         let restored = Own { origin: Some(origin), ..own(7) };
         assert_eq!(attach_as(&store, &restored, Known::Never).await.unwrap().line, 3);
         assert_eq!(attach_as(&store, &own(7), Known::Never).await.unwrap().line, 4);
@@ -654,7 +662,7 @@ mod tests {
         let store = backed_up().await;
         let manifest: Manifest = records::read(&store.get(&Name::Manifest).await.unwrap()).unwrap();
         let salvaged_from = |archive: &str| {
-            let parent = Parent { line: 0, index: 0, revision: 0 };
+            let parent = Parent::default();
             Own { origin: Some(Origin { archive: archive.to_owned(), parent }), ..own(8) }
         };
         let salvaged = salvaged_from(&manifest.archive);
@@ -735,7 +743,7 @@ mod tests {
         assert_eq!(attach_as(&store, &own(7), Known::Never).await.unwrap().line, 3);
         // Restored with other member names, by `etcdutl backup restore`.
         let manifest: Manifest = records::read(&store.get(&Name::Manifest).await.unwrap()).unwrap();
-        let parent = Parent { line: 1, index: 5, revision: 4 };
+        let parent = Parent { line: 1, index: 5, revision: 4, raised_by: Some(0) };
         let restored =
             |archive: &str| Own { origin: Some(Origin { archive: archive.to_owned(), parent }), ..own(8) };
         assert!(matches!(

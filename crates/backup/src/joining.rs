@@ -18,18 +18,14 @@ pub struct Beginning {
     pub cluster: ClusterId,
     /// The point in the archive that the members were restored from.
     pub parent: Parent,
-    /// The amount by which the restore raised the revision (`--bump-revision`). `None` if the archive has no object
-    /// from the start of the timeline, from which to compute it.
-    pub raised_by: Option<u64>,
 }
 
 impl Beginning {
-    /// Returns the restore point of the cluster that was most recently restored from this archive, assuming that it has
-    /// `members` members.
+    /// Returns the restore point of the cluster that was most recently restored from this archive.
     ///
     /// # Errors
     /// A request to the object storage failed.
-    pub async fn find(store: &Store, catalog: &Catalog, members: u64) -> Result<Option<Self>, StoreError> {
+    pub async fn find(store: &Store, catalog: &Catalog) -> Result<Option<Self>, StoreError> {
         let Some(line) = catalog.lines.last().copied() else { return Ok(None) };
         // A damaged record must not prevent a restore.
         let Some(Ok(LineRecord { line: record, cause: Cause::Unknown, .. })) = store.find_line(line).await?
@@ -37,14 +33,7 @@ impl Beginning {
             return Ok(None);
         };
         let Line { cluster, parent: Some(parent), .. } = record else { return Ok(None) };
-        // Find the revision at which the restored cluster started. A restored Raft log begins with one entry per
-        // member, so an object whose last index equals the number of members has that revision in its name. The object
-        // may be the first full backup or the first log object, which is uploaded earlier.
-        let copy = catalog.fulls(line).first().filter(|full| full.name.index == members);
-        let log = catalog.logs(line).first().filter(|log| log.name.last == members);
-        let first = copy.map(|full| full.name.revision).or_else(|| log.and_then(|log| log.name.revision));
-        let raised_by = first.map(|revision| revision.abs_diff(parent.revision));
-        Ok((parent.index > 0).then_some(Self { line, cluster, parent, raised_by }))
+        Ok((parent.index > 0).then_some(Self { line, cluster, parent }))
     }
 
     /// Returns whether a member of the restored cluster is uploading. If none is, finding that out takes a few seconds.
@@ -56,30 +45,22 @@ impl Beginning {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::{FullName, Name};
+    use crate::layout::Name;
     use crate::{Moment, records};
 
     #[tokio::test]
     async fn the_restore_point_of_running_members_is_found() {
         let store = Store::in_memory();
-        let parent = Parent { line: 1, index: 12, revision: 9 };
+        let parent = Parent { line: 1, index: 12, revision: 9, raised_by: Some(1_000_000) };
         for (line, parent) in [(1, None), (2, Some(parent))] {
             let nonce = String::new();
             let record = Line { cluster: ClusterId(7), parent, created: Moment(1), nonce };
             store.put(&Name::Line(line), records::write(&record)).await.unwrap();
         }
-        let find = async || {
-            let catalog = store.catalog().await.unwrap();
-            Beginning::find(&store, &catalog, 3).await.unwrap()
-        };
-        let expected = Beginning { line: 2, cluster: ClusterId(7), parent, raised_by: None };
-        assert_eq!(find().await, Some(expected));
-        for (index, revision) in [(3, 1_000_009), (20, 1_000_020)] {
-            let full = FullName { line: 2, index, revision, time: Moment(index), encrypted: false };
-            store.put(&Name::Full(full), "x".into()).await.unwrap();
-        }
-        assert_eq!(find().await, Some(Beginning { raised_by: Some(1_000_000), ..expected }));
+
         let catalog = store.catalog().await.unwrap();
+        let expected = Beginning { line: 2, cluster: ClusterId(7), parent };
+        assert_eq!(Beginning::find(&store, &catalog).await.unwrap(), Some(expected));
         assert!(!expected.is_running(&store, &catalog).await.unwrap(), "no member has uploaded");
     }
 }

@@ -88,7 +88,7 @@ impl Cause {
 }
 
 /// The point in another timeline that a timeline starts from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parent {
     /// The parent timeline.
     pub line: u64,
@@ -96,6 +96,9 @@ pub struct Parent {
     pub index: u64,
     /// The revision at that point.
     pub revision: i64,
+    /// The amount by which a restore has raised that revision. Older releases omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raised_by: Option<u64>,
 }
 
 /// A named restore point: `marks/<name>.json`.
@@ -455,7 +458,7 @@ mod tests {
     fn records_are_as_the_first_version_wrote_them() {
         let line = Line {
             cluster: ClusterId(0xcafe),
-            parent: Some(Parent { line: 1, index: 7, revision: 5 }),
+            parent: Some(Parent { line: 1, index: 7, revision: 5, raised_by: None }),
             created: Moment(1_797_751_503_123),
             nonce: "1f".to_owned(),
         };
@@ -539,6 +542,7 @@ mod tests {
             store.put(&Name::Line(line), fixture.into()).await.unwrap();
         }
         let record = store.find_line(3).await.unwrap().unwrap().unwrap();
+        assert_eq!(record.line.parent.unwrap().raised_by, Some(2_000_000_000));
         assert_eq!((write(&record), record.older_ends), (fixture.into(), BTreeMap::from([(1, 70), (2, 9)])));
         assert!(store.find_line(2).await.unwrap().unwrap().is_err());
 

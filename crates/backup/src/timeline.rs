@@ -382,7 +382,8 @@ mod tests {
     /// Adds a timeline that runs on day `10 * line` and the day after. `parent` is a timeline and an index, and each index
     /// equals its revision.
     async fn add(store: &Store, line: u64, parent: Option<(u64, u64)>, [first, last]: [u64; 2]) {
-        let parent = parent.map(|(line, index)| Parent { line, index, revision: index as i64 });
+        let parent =
+            parent.map(|(line, index)| Parent { line, index, revision: index as i64, raised_by: None });
         let time = Moment(line * 10 * DAY);
         let record = Line { cluster: ClusterId(7), parent, created: time, nonce: String::new() };
         store.put(&Name::Line(line), records::write(&record)).await.unwrap();

@@ -109,7 +109,7 @@ impl Damaged {
             Some(text) => records::read::<Destination>(text.as_bytes()).ok()?.manifest.archive,
             None => records::read::<Origin>(read(ORIGIN_FILE)?.as_bytes()).ok()?.archive,
         };
-        Some(Origin { archive, parent: Parent { line: 0, index: 0, revision: 0 } })
+        Some(Origin { archive, parent: Parent::default() })
     }
 
     /// Refuses a target inside the source. Also refuses a source inside the target or its staging directories, which a

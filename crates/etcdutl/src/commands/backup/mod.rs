@@ -7,6 +7,7 @@ pub mod history;
 pub mod history_output;
 pub mod history_report;
 pub mod import;
+mod late_member;
 pub mod list;
 mod output;
 pub mod prune;

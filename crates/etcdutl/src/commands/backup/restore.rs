@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::claim::is_any_shipped;
-use backup::joining::Beginning;
 use backup::layout::Name;
 use backup::records::{self, INSPECTION_FILE, Manifest, ORIGIN_FILE, Origin, Parent};
 use backup::restore::Restored;
@@ -18,11 +17,11 @@ use cli::Flags;
 use env::Disk;
 use gotext::{counted, size};
 use membership::{InitialCluster, cluster_id};
-use types::ClusterId;
 
+use super::late_member::RunningMembers;
 use super::output::{self, Reason, Refusal, Report};
 use super::rebuild::{Outcome, rebuild};
-use super::revisions::{Revisions, derived_token, earlier_bumps};
+use super::revisions::{Revisions, derived_token};
 use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
@@ -114,18 +113,18 @@ fn make_member(choice: &Choice, flags: &Flags, revisions: Revisions) -> Result<R
     let flags = &flags;
     let member = Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by).checking(file_list);
     let initial = InitialCluster::parse(&flags.text("initial-cluster")).map_err(Failure::from)?;
-    let count = initial.members(&given_token).map_err(Failure::from)?.len() as u64;
-    if count > 1 {
+    let mut others = None;
+    if initial.members(&given_token).map_err(Failure::from)?.len() > 1 {
         let cluster = |revision, raised_by| {
             let members = initial.members(&token(revision, raised_by)).ok()?;
             Some(cluster_id(members.iter().map(|member| member.id)))
         };
-        check_others(choice, count, cluster, revisions)?;
+        others = RunningMembers::check(choice, raised_by, cluster)?;
         check_source(store, catalog, plan.line, may_grow(plan, choice.unproven().is_none()))?;
     }
 
     let (restored, result) = Default::default();
-    let source = Source { choice, id, is_inspection, restored, result };
+    let source = Source { choice, others, raised_by, id, is_inspection, restored, result };
     let made = member.run_with(files::disk(), || Ok(&source));
     let outcome = source.result.take().transpose()?;
     made?;
@@ -171,60 +170,11 @@ fn check_source(store: &Store, catalog: &Catalog, timeline: u64, may_grow: bool)
     Ok(())
 }
 
-/// Refuses to restore a member with different data than the members of its cluster that are already running. The cluster
-/// has `count` members, and `cluster` returns its ID for a restored revision and a bump.
-fn check_others(
-    Choice { archive, plan, .. }: &Choice,
-    count: u64,
-    cluster: impl Fn(i64, u64) -> Option<ClusterId>,
-    revisions: Revisions,
-) -> Result<(), Refusal> {
-    let raised_by = revisions.bump(&archive.catalog, plan);
-    let is_other = |began: &Beginning| {
-        let has_bump = |bump| cluster(began.parent.revision, bump) == Some(began.cluster);
-        if began.raised_by.is_none() && revisions == Revisions::AboveArchive {
-            return earlier_bumps(raised_by).any(has_bump);
-        }
-
-        let others = began.raised_by.unwrap_or(raised_by);
-        has_bump(others) && (began.parent.line != plan.line || others != raised_by)
-    };
-    let others = block_on(async {
-        let began = Beginning::find(&archive.store, &archive.catalog, count).await?;
-        match began.filter(is_other) {
-            Some(began) if began.is_running(&archive.store, &archive.catalog).await? => Ok(Some(began)),
-            _ => Ok(None),
-        }
-    })?;
-    others.map_or(Ok(()), |began| Err(Reason::StillRunning.with(running_cluster_advice(&began, plan.line))))
-}
-
-/// Explains how to restore a member so that it matches the running ones.
-fn running_cluster_advice(began: &Beginning, timeline: u64) -> String {
-    let Beginning { parent, raised_by, .. } = began;
-    let point = match parent.line == timeline {
-        true => String::new(),
-        false => format!("--timeline={} --to-revision={} ", parent.line, parent.revision),
-    };
-    let same_settings =
-        |bump: &str| format!("restore it with the same settings as the running members: {point}{bump}");
-    let advice = match raised_by {
-        Some(0) => same_settings("--kubernetes=false"),
-        Some(raised_by) => same_settings(&format!("--bump-revision={raised_by} --mark-compacted")),
-        None => "wait until `etcdutl backup list` shows their first full backup".to_owned(),
-    };
-    format!(
-        "members of this cluster are already running, and this member would get different data. If this member has \
-         not run since the cluster was restored, {advice}. If it has run since then, use `etcdctl member replace`. \
-         If the others were restored with --to-mark or --to-time, pass that instead of a timeline and a revision. \
-         For a trial restore next to the running cluster, use --inspect and another --initial-cluster-token. To restore \
-         the whole cluster, first stop the running members"
-    )
-}
-
 /// The archive as the source of a member's database.
 struct Source<'a> {
     choice: &'a Choice,
+    others: Option<RunningMembers>,
+    raised_by: u64,
     /// The ID of the archive.
     id: Option<String>,
     is_inspection: bool,
@@ -236,12 +186,15 @@ struct Source<'a> {
 
 impl Material for &Source<'_> {
     fn place(&self, disk: &Arc<dyn Disk>, db: &Path) -> Result<(), Failure> {
-        let result = rebuild(self.choice, disk, db);
+        let result = match &self.others {
+            Some(others) => others.rebuild(self.choice, disk, db),
+            None => rebuild(self.choice, disk, db),
+        };
         let point =
             result.as_ref().map(|outcome| outcome.restored).map_err(|refusal| refusal.failure.clone());
         self.result.set(Some(result));
         let Restored { line: timeline, index, revision, time, .. } = point?;
-        self.restored.set(Some(Parent { line: timeline, index, revision }));
+        self.restored.set(Some(Parent { line: timeline, index, revision, raised_by: Some(self.raised_by) }));
         log::info(
             "restored the database",
             &[
@@ -317,22 +270,5 @@ mod tests {
         assert!(!grows(Target::Revision(7), true) && !grows(Target::Index(14), true));
         let time = Target::Time(Moment::from_stamp("20261220T082503.123Z").unwrap());
         assert!(grows(time, false) && !grows(time, true));
-    }
-
-    #[test]
-    fn a_late_member_is_told_the_settings_of_the_others() {
-        let parent = Parent { line: 2, index: 12, revision: 9 };
-        let check = |raised_by, timeline, expected: &str| {
-            let began = Beginning { line: 3, cluster: ClusterId(7), parent, raised_by };
-            let advice = running_cluster_advice(&began, timeline);
-            assert!(advice.contains(expected), "{advice}");
-        };
-        check(
-            Some(0),
-            3,
-            "as the running members: --timeline=2 --to-revision=9 --kubernetes=false. If it has run",
-        );
-        check(Some(500), 2, "as the running members: --bump-revision=500 --mark-compacted.");
-        check(None, 3, "shows their first full backup.");
     }
 }

@@ -53,12 +53,6 @@ impl Revisions {
     }
 }
 
-/// Returns the default bumps that the first members of a cluster may have got, if a later one would get `raised_by`.
-/// What the running members store raises it.
-pub fn earlier_bumps(raised_by: u64) -> impl Iterator<Item = u64> {
-    (0..=4).filter_map(move |steps| raised_by.checked_sub(steps * MARGIN))
-}
-
 /// Returns a cluster token that all members of a restored cluster share. Each restore raises the revision further, so no
 /// earlier cluster of the archive has had it.
 pub fn derived_token(revision: i64, raised_by: u64) -> String {

@@ -261,8 +261,12 @@ fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<
     let place = Place::directory()?;
     let args = ["--backup-url", &place.url, "--backup-interval", "100ms"];
     let mut cluster = Cluster::start_with(&[&subject_as("3.7"); 3], &args, |_, _| Ok(()))?;
-    run(&cluster.members[0], &["put", "key", "value"])?;
-    place.wait_stored(1, 2)?;
+    // The mark is not the last state of its revision.
+    for line in ["put key value", "backup mark good", "role add later", "backup mark other", "put key wrong"]
+    {
+        run(&cluster.members[0], &Vec::from_iter(line.split(' ')))?;
+    }
+    place.wait_stored(1, 3)?;
     for member in &mut cluster.members {
         member.stop()?;
         member.empty()?;
@@ -270,20 +274,27 @@ fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<
 
     let initial = cluster.initial().to_owned();
     for (number, member) in cluster.members[..2].iter().enumerate() {
-        place.restore(member, &format!("n{number}"), &initial, &[])?;
+        place.restore(member, &format!("n{number}"), &initial, &["--to-mark=good"])?;
     }
     cluster.members[..2].iter_mut().try_for_each(Member::spawn)?;
     place.wait_stored(2, 2)?;
 
     let late = &mut cluster.members[2];
-    let refused =
-        place.restore(late, "n2", &initial, &[]).err().context("the members would differ")?.to_string();
-    let flags = "--timeline=1 --to-revision=2 --bump-revision=2000000000 --mark-compacted";
-    ensure!(refused.contains(flags), "{refused}");
+    let bump = "--bump-revision=2000000000 --mark-compacted";
+    let restore =
+        |flags: &str| place.restore(late, "n2", &initial, &Vec::from_iter(flags.split_whitespace()));
+    let advice = format!("--timeline=1 --to-revision=2 {bump}");
+    for flags in
+        [String::new(), format!("--to-mark=other {bump}"), format!("--timeline=1 --to-revision=3 {bump}")]
+    {
+        let refused = restore(&flags).err().with_context(|| format!("{flags}: the members would differ"))?;
+        ensure!(refused.to_string().contains(&advice), "{flags}: {refused}");
+    }
 
-    place.restore(late, "n2", &initial, &Vec::from_iter(flags.split(' ')))?;
+    restore(&advice)?;
     late.run()?;
     ensure!(run(late, &["get", "key", "--print-value-only"])? == "value\n");
+    ensure!(!run(late, &["role", "list"])?.contains("later"));
     Ok(())
 }
 
