@@ -104,11 +104,6 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
             return Err(MirrorError::GoneOn { url: to.url().to_owned(), line });
         }
     }
-    // A running member may upload only every few minutes. Until then, its newest marks would look like a loss.
-    let is_pending = match earlier.ahead_of_log() {
-        Some((line, ..)) => claim::is_shipped(from, &earlier, line).await?,
-        None => false,
-    };
 
     let there: BTreeSet<String> = names(&target).iter().map(Name::to_string).collect();
     let mut missing = None;
@@ -116,7 +111,7 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
         if there.contains(&name.to_string()) && !is_outdated_mark(from, to, &name).await? {
             continue;
         }
-        if is_pending && is_ahead_of_log(from, &source, &name).await? {
+        if earlier.has_pending_mark && is_ahead_of_log(from, &source, &name).await? {
             continue;
         }
         match copy(from, to, &name).await {

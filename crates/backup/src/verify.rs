@@ -3,8 +3,7 @@
 //!
 //! A full backup that differs only in what `etcdutl auth` changes offline starts a new run.
 //!
-//! With a `--backup-interval` above one minute, a gap can be reported before the newest full backup until the next
-//! upload. A verification needs the private keys of all full backups.
+//! A verification needs the private keys of all full backups.
 
 use std::path::Path;
 use std::sync::Arc;
