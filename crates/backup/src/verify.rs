@@ -92,7 +92,8 @@ pub async fn verify(
         if let Some(verification) = reached {
             let found = digest(disk, &replayed)?;
             let expected = digest(disk, &copied)?;
-            if found == expected {
+            // After a missed offline change, a new run starts even if that change has left no trace.
+            if found == expected && !misses_offline_change(catalog, verification) {
                 verification.equal += 1;
                 verification.is_unverified = false;
                 continue;
@@ -123,10 +124,13 @@ pub async fn verify(
     }
 
     for verification in &mut verifications {
-        verification.is_unverified |=
-            catalog.misses_offline_change(&verification.from, verification.to.index, Target::Newest);
+        verification.is_unverified |= misses_offline_change(catalog, verification);
     }
     Ok(verifications)
+}
+
+fn misses_offline_change(catalog: &Catalog, verification: &Verification) -> bool {
+    catalog.misses_offline_change(&verification.from, verification.to.index, Target::Newest)
 }
 
 /// Replays the entries after the end of `verification` onto `file`. Damaged objects stay in `catalog`, because a replay from a later full

@@ -42,12 +42,6 @@ pub const DELETES_ONLY: FlagSpec = FlagSpec::new(
 /// Reads the flags other than those of [`selectors`].
 pub fn query(flags: &Flags, selectors: Vec<Selector>) -> Result<Query, Failure> {
     let given = |name: &str| flags.is_given(name).then(|| flags.text(name));
-    let time = |name: &str| {
-        given(name)
-            .map(|text| moment(&text))
-            .transpose()
-            .map_err(|reason| Failure::arguments(format!("--{name} {reason}")))
-    };
 
     let selection = match (flags.bool(ALL_KEYS.name), selectors.is_empty()) {
         (false, _) => Selection::new(selectors).map_err(Failure::arguments)?,
@@ -59,8 +53,8 @@ pub fn query(flags: &Flags, selectors: Vec<Selector>) -> Result<Query, Failure> 
     let query = Query {
         selection,
         revisions: given("revisions").map(|text| text.parse()).transpose().map_err(Failure::arguments)?,
-        since: time("since")?,
-        until: time("until")?,
+        since: time(flags, "since")?,
+        until: time(flags, "until")?,
         user: given("by-user"),
         deletes_only: flags.bool("deletes-only"),
     };
@@ -72,6 +66,12 @@ pub fn query(flags: &Flags, selectors: Vec<Selector>) -> Result<Query, Failure> 
         return Err(Failure::arguments("--since must not be later than --until"));
     }
     Ok(query)
+}
+
+/// Reads the flag `name`, if it is given.
+pub(super) fn time(flags: &Flags, name: &str) -> Result<Option<Moment>, Failure> {
+    let time = flags.is_given(name).then(|| moment(&flags.text(name)));
+    time.transpose().map_err(|reason| Failure::arguments(format!("--{name} {reason}")))
 }
 
 /// Reads a time, or a duration before now.

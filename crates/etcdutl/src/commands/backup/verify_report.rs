@@ -1,5 +1,6 @@
 //! Renders the verdict of `backup verify` as text and as JSON.
 
+use backup::gap::Extent;
 use backup::layout::Name;
 use backup::observer::UNVERIFIED;
 use backup::verify::Verification;
@@ -16,6 +17,7 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
     let damage = faults.iter().filter(|fault| matches!(fault, Fault::DamagedObject { .. }));
     let mut text: String = damage.map(|fault| describe(fault, archive) + "\n").collect();
     text.extend(runs.iter().map(run_text));
+    text.extend(advice(verdict));
 
     let json = Object::new()
         .raw("ok", verdict.is_sound())
@@ -24,6 +26,25 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
 
     let errors = faults.iter().map(|fault| describe(fault, archive)).collect();
     Report { text, json, errors }
+}
+
+/// Says how to get past a period that cannot be restored, which fails every verification until retention deletes it.
+fn advice(Verdict { runs, faults }: &Verdict) -> Option<String> {
+    let (last, earlier) = runs.split_last()?;
+    let lacks_end = |fault: &Fault| matches!(fault, Fault::Gap(gap) if gap.line == last.to.line && !matches!(gap.extent, Extent::Between { .. }));
+    let is_period =
+        |fault: &Fault| matches!(fault, Fault::Gap(_) | Fault::ShortLog(_) | Fault::Unverified(_));
+
+    if last.is_unverified || last.to.is_short || faults.iter().any(lacks_end) {
+        Some("If the cluster is still running, run `etcdctl backup now`, and verify again.\n".to_owned())
+    } else if faults.iter().any(is_period) && !earlier.is_empty() {
+        Some(format!(
+            "A new full backup does not repair an earlier period. To verify only the last range above, add --since={}\n",
+            last.from.time
+        ))
+    } else {
+        None
+    }
 }
 
 fn describe(fault: &Fault, archive: &Archive) -> String {

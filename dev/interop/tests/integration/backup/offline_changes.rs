@@ -94,6 +94,24 @@ fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Re
         );
     }
     ensure!(restore(&member, &["--to-revision=2"])?.code == 0);
+    follow_advice_of_verify(&mut member, &url)
+}
+
+/// Checks that a verification that fails because of a lost full backup passes once the user has done what it prints.
+fn follow_advice_of_verify(member: &mut Member, url: &str) -> anyhow::Result<()> {
+    let failed = etcdutl(member, &["backup", "verify", url])?;
+    ensure!(failed.code == 1 && failed.stdout.contains("run `etcdctl backup now`"), "{failed:?}");
+    member.run()?;
+    run(member, &["--user=root:new", "backup", "now"])?;
+    member.stop()?;
+
+    let failed = etcdutl(member, &["backup", "verify", url])?;
+    let since = failed.stdout.split_whitespace().find(|word| word.starts_with("--since="));
+    let passed = etcdutl(member, &["backup", "verify", url, since.with_context(|| format!("{failed:?}"))?])?;
+    ensure!(failed.code == 1 && passed.code == 0, "{failed:?} {passed:?}");
+
+    let too_late = etcdutl(member, &["backup", "verify", url, "--since=2999-01-01"])?;
+    ensure!(too_late.code == 1 && too_late.stderr.contains("no full backup was taken since"), "{too_late:?}");
     Ok(())
 }
 
@@ -185,5 +203,5 @@ fn a_restore_does_not_bring_back_a_password_that_was_reset() -> anyhow::Result<(
     for command in ["restore --dry-run", "verify"] {
         ensure!(place.expect(1, command)?.contains("not verified"), "{command}");
     }
-    Ok(())
+    follow_advice_of_verify(&mut member, &place.url)
 }
