@@ -121,6 +121,15 @@ fn copy(store: Store) -> Result<Outcome, Refusal> {
 
 /// Runs `command` with every single fault, and prints how often each outcome occurred.
 fn check_all(name: &str, objects: &Objects, command: impl Fn(Store) -> Result<Outcome, Refusal>) {
+    check_some(name, objects, |_| true, command);
+}
+
+fn check_some(
+    name: &str,
+    objects: &Objects,
+    is_wanted: impl Fn(&Fault) -> bool,
+    command: impl Fn(Store) -> Result<Outcome, Refusal>,
+) {
     crate::log::silence();
     let server = Server::start(objects);
     let run = |fault: Option<Fault>| command(server.with_fault(fault)).unwrap_or_else(Outcome::from);
@@ -128,7 +137,7 @@ fn check_all(name: &str, objects: &Objects, command: impl Fn(Store) -> Result<Ou
 
     let mut counts = BTreeMap::<String, usize>::new();
     let mut failures = Vec::new();
-    for fault in server.all_faults() {
+    for fault in server.all_faults().into_iter().filter(is_wanted) {
         let label = match run(Some(fault.clone())) {
             Outcome::Right => "right".to_owned(),
             Outcome::Transient => "transient".to_owned(),
@@ -176,6 +185,16 @@ fn no_single_fault_changes_a_listing_or_a_verification() {
 #[test]
 fn no_single_fault_changes_a_copy() {
     check_all("copy", &recorded::archive(), copy);
+}
+
+/// A reader lists up to 1,000 objects at a time, and asks for those after the last one.
+#[test]
+fn no_unsorted_listing_changes_a_restore_from_a_large_folder() {
+    let mut objects = recorded::archive();
+    objects.extend((0..server::LARGE_PAGE).map(|number| (format!("log/0/other-{number}"), Bytes::new())));
+    check_some("restore from a large folder", &objects, Fault::is_always_unsorted, |store| {
+        restore(store, LATEST)
+    });
 }
 
 /// Only the loss of the claim record itself can hide what it says.

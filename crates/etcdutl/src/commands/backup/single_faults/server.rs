@@ -9,7 +9,9 @@ use backup::store::{Missing, Retries, Store};
 use bytes::Bytes;
 
 /// Small enough that the listing of the log objects has several pages.
-const PAGE_OBJECTS: usize = 5;
+const SMALL_PAGE: usize = 5;
+/// The page of S3, for an archive that has more objects than that.
+pub const LARGE_PAGE: usize = 1000;
 /// More than any object of the archive may have.
 static PADDING: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 17 << 20]);
 
@@ -65,6 +67,10 @@ impl Fault {
             }
             Self::Removed(_) => true,
         }
+    }
+
+    pub fn is_always_unsorted(&self) -> bool {
+        matches!(self, Self::Reply { reply: Reply::Unsorted, is_persistent: true, .. })
     }
 
     pub fn kind(&self) -> String {
@@ -279,8 +285,7 @@ impl State {
         let names = self.objects.keys().filter(|name| name.starts_with(prefix) && !self.is_removed(name));
         let mut names = Vec::from_iter(names.map(String::as_str));
         let is_unsorted = reply == Some(Reply::Unsorted);
-        let is_always_unsorted =
-            is_unsorted && matches!(self.fault, Some(Fault::Reply { is_persistent: true, .. }));
+        let is_always_unsorted = is_unsorted && self.fault.as_ref().is_some_and(Fault::is_always_unsorted);
 
         if reply == Some(Reply::Omitting) {
             names.pop();
@@ -293,7 +298,8 @@ impl State {
             names.retain(|name| *name > after);
         }
 
-        let mut page = Vec::from_iter(names.iter().copied().take(PAGE_OBJECTS));
+        let page_objects = if self.objects.len() > LARGE_PAGE { LARGE_PAGE } else { SMALL_PAGE };
+        let mut page = Vec::from_iter(names.iter().copied().take(page_objects));
         let mut text = format!("<ListBucketResult><Prefix>{prefix}</Prefix>");
         if reply == Some(Reply::WithoutToken) {
             page.truncate(page.len() / 2);
