@@ -1,12 +1,15 @@
 //! `backup verify`: checks an archive by restoring it. [`super::verify_report`] renders the verdict.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use backup::gap::Gap;
 use backup::layout::{FullName, Name};
 use backup::restore::{Event, Restored};
 use backup::timeline::Unaccepted;
 use backup::verify::{Verification, verify};
 use backup::{Catalog, Moment};
-use scratch::Scratch;
+use env::Disk;
 
 use super::archive::Archive;
 use super::output::{self, Reason, Refusal};
@@ -59,7 +62,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
             let mut archive = Archive::read_after_uploads(store).await?;
             since.map_or(Ok(()), |since| forget_before(&mut archive.catalog, since))?;
 
-            let verdict = verify_archive(&archive, &scratch).await?;
+            let verdict = verify_archive(&archive, &scratch.disk, &scratch.dir).await?;
             Ok(verify_report::render(&verdict, &archive))
         })
     })
@@ -76,8 +79,12 @@ fn forget_before(catalog: &mut Catalog, since: Moment) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Restores every timeline. An error means that there is no verdict.
-pub(super) async fn verify_archive(archive: &Archive, scratch: &Scratch) -> Result<Verdict, Refusal> {
+/// Restores every timeline in `dir`. An error means that there is no verdict.
+pub(super) async fn verify_archive(
+    archive: &Archive,
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+) -> Result<Verdict, Refusal> {
     archive.require_data()?;
     let Archive { store, catalog, timelines } = archive;
 
@@ -91,7 +98,7 @@ pub(super) async fn verify_archive(archive: &Archive, scratch: &Scratch) -> Resu
     let mut runs = Vec::new();
     for timeline in catalog.restorable_lines() {
         let mut catalog = catalog.clone();
-        runs.extend(verify(store, &mut catalog, timeline, &scratch.disk, &scratch.dir, &mut notify).await?);
+        runs.extend(verify(store, &mut catalog, timeline, disk, dir, &mut notify).await?);
     }
 
     faults.extend(faults_of_runs(&runs));

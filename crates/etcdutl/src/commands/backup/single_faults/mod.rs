@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use backup::layout::Name;
 use backup::mirror::{MirrorError, mirror};
-use backup::store::Store;
+use backup::store::{Listed, Store};
 use bytes::Bytes;
 use env::Disk;
 use env::sim::SimDisk;
@@ -24,7 +25,6 @@ use super::archive::Archive;
 use super::output::{Reason, Refusal};
 use super::target::Wanted;
 use super::{block_on, list, rebuild, verify};
-use crate::files;
 
 /// A restore's flags, and the timeline and revision that they select.
 type Point = (&'static str, u64, i64);
@@ -40,6 +40,7 @@ const POINTS: [Point; 6] = [
     ("--to-mark=later", 2, 11),
 ];
 
+#[derive(Clone)]
 enum Outcome {
     Right,
     Transient,
@@ -86,9 +87,9 @@ fn list(store: Store) -> Result<Outcome, Refusal> {
 }
 
 fn verify(store: Store) -> Result<Outcome, Refusal> {
-    let scratch = files::scratch("")?;
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let verdict = block_on(async {
-        verify::verify_archive(&Archive::read_after_uploads(store).await?, &scratch).await
+        verify::verify_archive(&Archive::read_after_uploads(store).await?, &disk, Path::new("")).await
     })?;
     if !verdict.is_sound() {
         return Ok(Outcome::Loss(format!("{:?}", verdict.faults)));
@@ -98,29 +99,41 @@ fn verify(store: Store) -> Result<Outcome, Refusal> {
     Ok(if ends == [(1, 12), (2, 14)] { Outcome::Right } else { Outcome::Wrong(format!("{ends:?}")) })
 }
 
-/// The copy is judged by the restores from it.
-fn copy(store: Store) -> Result<Outcome, Refusal> {
+/// Most faults give the same copy, so `judged` keeps the outcome for each one.
+fn copy(store: Store, judged: &mut BTreeMap<Objects, Outcome>) -> Result<Outcome, Refusal> {
     let copy = Store::in_memory();
-    block_on(async {
+    let objects = block_on(async {
         mirror(&store, &copy, &mut |_| {}).await.map_err(|error| match error {
             MirrorError::Store(error) if !error.is_missing() => error.into(),
             error => Reason::Damaged.with(error),
-        })
+        })?;
+
+        let mut objects = Objects::new();
+        for Listed { path, .. } in copy.list("", None, usize::MAX).await? {
+            let content = copy.find_object(&Name::parse(&path).unwrap()).await?;
+            objects.insert(path, content.unwrap());
+        }
+        Ok(objects)
     })?;
 
+    Ok(judged.entry(objects).or_insert_with(|| judge_copy(&copy)).clone())
+}
+
+/// A copy is judged by the restores from it.
+fn judge_copy(copy: &Store) -> Outcome {
     let mut outcome = Outcome::Right;
     for point in [LATEST, POINTS[2], POINTS[5]] {
         match restore(copy.clone(), point).unwrap_or_else(Outcome::from) {
             Outcome::Right => {}
-            wrong @ Outcome::Wrong(_) => return Ok(wrong),
+            wrong @ Outcome::Wrong(_) => return wrong,
             failed => outcome = failed,
         }
     }
-    Ok(outcome)
+    outcome
 }
 
 /// Runs `command` with every single fault, and prints how often each outcome occurred.
-fn check_all(name: &str, objects: &Objects, command: impl Fn(Store) -> Result<Outcome, Refusal>) {
+fn check_all(name: &str, objects: &Objects, command: impl FnMut(Store) -> Result<Outcome, Refusal>) {
     check_some(name, objects, |_| true, command);
 }
 
@@ -128,11 +141,11 @@ fn check_some(
     name: &str,
     objects: &Objects,
     is_wanted: impl Fn(&Fault) -> bool,
-    command: impl Fn(Store) -> Result<Outcome, Refusal>,
+    mut command: impl FnMut(Store) -> Result<Outcome, Refusal>,
 ) {
     crate::log::silence();
     let server = Server::start(objects);
-    let run = |fault: Option<Fault>| command(server.with_fault(fault)).unwrap_or_else(Outcome::from);
+    let mut run = |fault: Option<Fault>| command(server.with_fault(fault)).unwrap_or_else(Outcome::from);
     assert!(matches!(run(None), Outcome::Right), "{name} fails without a fault");
 
     let mut counts = BTreeMap::<String, usize>::new();
@@ -184,7 +197,8 @@ fn no_single_fault_changes_a_listing_or_a_verification() {
 
 #[test]
 fn no_single_fault_changes_a_copy() {
-    check_all("copy", &recorded::archive(), copy);
+    let mut judged = BTreeMap::new();
+    check_all("copy", &recorded::archive(), |store| copy(store, &mut judged));
 }
 
 /// A reader lists up to 1,000 objects at a time, and asks for those after the last one.
