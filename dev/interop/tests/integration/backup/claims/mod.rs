@@ -58,7 +58,7 @@ enum Fault {
     Stop,
     /// The member's wall clock is wrong by this many seconds.
     ClockStep(i64),
-    /// The member restarts with a clock that is wrong by this many seconds, which is corrected later.
+    /// All members restart, one with a clock that is wrong by this many seconds and is corrected later.
     BootWithClock(i64),
     /// The member restarts with a public key whose private key is lost. Only an encrypted archive can refuse it.
     WrongKey,
@@ -177,10 +177,8 @@ impl Drill {
                 self.observe_wrong_clock(victim, duration)?;
             }
             Fault::BootWithClock(seconds) => {
-                // After a kill, the member finds its own claim, and so may upload at once.
                 self.set_clock(victim, seconds)?;
-                self.cluster.members[victim].kill()?;
-                self.cluster.members[victim].run()?;
+                self.cut_power(victim, others)?;
                 self.observe_wrong_clock(victim, duration / 2)?;
             }
             Fault::WrongKey if self.is_encrypted => {
@@ -228,6 +226,15 @@ impl Drill {
         self.unreported_clocks +=
             usize::from(!errors.iter().any(|error| error.contains("this member's clock is")));
         self.set_clock(member, 0)
+    }
+
+    /// Kills and restarts all members. `first` is down for the shortest time, so it keeps the claim if it has it. If only
+    /// that member restarted, another one would take over at once.
+    fn cut_power(&mut self, first: usize, others: [usize; 2]) -> anyhow::Result<()> {
+        let members = &mut self.cluster.members;
+        [others[0], others[1], first].into_iter().try_for_each(|number| members[number].kill())?;
+        [first, others[0], others[1]].into_iter().try_for_each(|number| members[number].spawn())?;
+        members.iter_mut().try_for_each(Member::wait_serving)
     }
 
     fn restart_with_key(&mut self, member: usize, key: &str) -> anyhow::Result<()> {
