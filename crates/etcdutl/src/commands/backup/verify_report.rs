@@ -1,6 +1,6 @@
 //! Renders the verdict of `backup verify` as text and as JSON.
 
-use backup::gap::Extent;
+use backup::gap::{Extent, Gap};
 use backup::layout::Name;
 use backup::observer::UNVERIFIED;
 use backup::verify::Verification;
@@ -31,7 +31,12 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
 /// Says how to get past a period that cannot be restored, which fails every verification until retention deletes it.
 fn advice(Verdict { runs, faults }: &Verdict) -> Option<String> {
     let (last, earlier) = runs.split_last()?;
-    let lacks_end = |fault: &Fault| matches!(fault, Fault::Gap(gap) if gap.line == last.to.line && !matches!(gap.extent, Extent::Between { .. }));
+    let lacks_end = |fault: &Fault| match fault {
+        Fault::Gap(Gap { line, extent: Extent::Unreachable { .. } | Extent::Tail { .. }, .. }) => {
+            *line == last.to.line
+        }
+        _ => false,
+    };
     let is_period =
         |fault: &Fault| matches!(fault, Fault::Gap(_) | Fault::ShortLog(_) | Fault::Unverified(_));
 
