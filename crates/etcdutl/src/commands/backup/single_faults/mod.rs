@@ -4,6 +4,9 @@
 //! - A command that succeeds must have the state that the [history](recorded) had.
 //! - A command may fail as transient at any time. It may report a loss only for a fault that [looks like
 //!   one](Fault::looks_like_loss).
+//!
+//! Nearly all the time goes into requests. So a restore and a verification reuse the result of their first step, which
+//! lists the archive, for the faults that [spare](Fault::spares) all requests of that step.
 
 mod recorded;
 mod server;
@@ -18,12 +21,12 @@ use backup::store::{Listed, Store};
 use bytes::Bytes;
 use env::Disk;
 use env::sim::SimDisk;
-use recorded::{Keys, keys_at, keys_in};
+use recorded::{keys_at, keys_in};
 use server::{Fault, Objects, Server};
 
 use super::archive::Archive;
 use super::output::{Reason, Refusal};
-use super::target::Wanted;
+use super::target::{Choice, Wanted};
 use super::{block_on, list, rebuild, verify};
 
 /// A restore's flags, and the timeline and revision that they select.
@@ -57,20 +60,24 @@ impl From<Refusal> for Outcome {
     }
 }
 
-fn restored_keys(store: Store, flags: &str) -> Result<Keys, Refusal> {
+fn choose(store: Store, flags: &str) -> Result<Choice, Refusal> {
     let line = format!("backup restore URL --refuse-gaps {flags}");
     let words = Vec::from_iter(line.split_whitespace().map(|word| Bytes::from(word.to_owned())));
     let cli::Outcome::Run(invocation) = cli::parse::parse(&crate::ROOT, &words) else { panic!("{line}") };
 
-    let choice = block_on(Wanted::new(&invocation, false)?.choose(store))?;
-    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-    rebuild::rebuild(&choice, &disk, Path::new("db"))?;
-    Ok(keys_in(disk, Path::new("db")))
+    block_on(Wanted::new(&invocation, false)?.choose(store))
 }
 
-fn restore(store: Store, (flags, timeline, revision): Point) -> Result<Outcome, Refusal> {
-    let keys = restored_keys(store, flags)?;
+fn rebuild(choice: &Choice, (_, timeline, revision): Point) -> Result<Outcome, Refusal> {
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
+    rebuild::rebuild(choice, &disk, Path::new("db"))?;
+
+    let keys = keys_in(disk, Path::new("db"));
     Ok(if keys == keys_at(timeline, revision) { Outcome::Right } else { Outcome::Wrong(format!("{keys:?}")) })
+}
+
+fn restore(store: Store, point: Point) -> Result<Outcome, Refusal> {
+    rebuild(&choose(store, point.0)?, point)
 }
 
 fn list(store: Store) -> Result<Outcome, Refusal> {
@@ -86,11 +93,9 @@ fn list(store: Store) -> Result<Outcome, Refusal> {
     Ok(if is_right { Outcome::Right } else { Outcome::Wrong(json.to_string()) })
 }
 
-fn verify(store: Store) -> Result<Outcome, Refusal> {
+fn verify(archive: &Archive) -> Result<Outcome, Refusal> {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-    let verdict = block_on(async {
-        verify::verify_archive(&Archive::read_after_uploads(store).await?, &disk, Path::new("")).await
-    })?;
+    let verdict = block_on(verify::verify_archive(archive, &disk, Path::new("")))?;
     if !verdict.is_sound() {
         return Ok(Outcome::Loss(format!("{:?}", verdict.faults)));
     }
@@ -133,19 +138,18 @@ fn judge_copy(copy: &Store) -> Outcome {
 }
 
 /// Runs `command` with every single fault, and prints how often each outcome occurred.
-fn check_all(name: &str, objects: &Objects, command: impl FnMut(Store) -> Result<Outcome, Refusal>) {
-    check_some(name, objects, |_| true, command);
+fn check_all(name: &str, server: &Server, command: impl FnMut(Option<Fault>) -> Result<Outcome, Refusal>) {
+    check_some(name, server, |_| true, command);
 }
 
 fn check_some(
     name: &str,
-    objects: &Objects,
+    server: &Server,
     is_wanted: impl Fn(&Fault) -> bool,
-    mut command: impl FnMut(Store) -> Result<Outcome, Refusal>,
+    mut command: impl FnMut(Option<Fault>) -> Result<Outcome, Refusal>,
 ) {
     crate::log::silence();
-    let server = Server::start(objects);
-    let mut run = |fault: Option<Fault>| command(server.with_fault(fault)).unwrap_or_else(Outcome::from);
+    let mut run = |fault: Option<Fault>| command(fault).unwrap_or_else(Outcome::from);
     assert!(matches!(run(None), Outcome::Right), "{name} fails without a fault");
 
     let mut counts = BTreeMap::<String, usize>::new();
@@ -172,9 +176,18 @@ fn check_some(
 }
 
 fn check_restores(points: &[Point]) {
-    let objects = recorded::archive();
-    for point in points {
-        check_all(&format!("restore {}", point.0), &objects, |store| restore(store, *point));
+    let server = Server::start(&recorded::archive());
+    for &point in points {
+        let Ok(mut choice) = choose(server.with_fault(None), point.0) else { panic!("{point:?} is refused") };
+        let first_step = server.requests();
+
+        check_all(&format!("restore {}", point.0), &server, |fault| {
+            if !fault.as_ref().is_some_and(|fault| fault.spares(&first_step)) {
+                return restore(server.with_fault(fault), point);
+            }
+            choice.archive.store = server.with_fault(fault);
+            rebuild(&choice, point)
+        });
     }
 }
 
@@ -189,16 +202,32 @@ fn no_single_fault_changes_a_restore_to_a_time_or_a_mark() {
 }
 
 #[test]
-fn no_single_fault_changes_a_listing_or_a_verification() {
-    let objects = recorded::archive();
-    check_all("list", &objects, list);
-    check_all("verify", &objects, verify);
+fn no_single_fault_changes_a_listing() {
+    let server = Server::start(&recorded::archive());
+    check_all("list", &server, |fault| list(server.with_fault(fault)));
+}
+
+#[test]
+fn no_single_fault_changes_a_verification() {
+    let server = Server::start(&recorded::archive());
+    let read = |fault| block_on(Archive::read_after_uploads(server.with_fault(fault)));
+    let Ok(mut archive) = read(None) else { panic!("the archive cannot be read") };
+    let first_step = server.requests();
+
+    check_all("verify", &server, |fault| {
+        if !fault.as_ref().is_some_and(|fault| fault.spares(&first_step)) {
+            return verify(&read(fault)?);
+        }
+        archive.store = server.with_fault(fault);
+        verify(&archive)
+    });
 }
 
 #[test]
 fn no_single_fault_changes_a_copy() {
+    let server = Server::start(&recorded::archive());
     let mut judged = BTreeMap::new();
-    check_all("copy", &recorded::archive(), |store| copy(store, &mut judged));
+    check_all("copy", &server, |fault| copy(server.with_fault(fault), &mut judged));
 }
 
 /// A reader lists up to 1,000 objects at a time, and asks for those after the last one.
@@ -206,9 +235,10 @@ fn no_single_fault_changes_a_copy() {
 fn no_unsorted_listing_changes_a_restore_from_a_large_folder() {
     let mut objects = recorded::archive();
     objects.extend((0..server::LARGE_PAGE).map(|number| (format!("log/0/other-{number}"), Bytes::new())));
-    check_some("restore from a large folder", &objects, Fault::is_always_unsorted, |store| {
-        restore(store, LATEST)
-    });
+    let server = Server::start(&objects);
+
+    let restore = |fault| restore(server.with_fault(fault), LATEST);
+    check_some("restore from a large folder", &server, Fault::is_always_unsorted, restore);
 }
 
 /// Only the loss of the claim record itself can hide what it says.
@@ -218,7 +248,7 @@ fn no_bad_reply_hides_that_uploads_have_failed() {
     let mut objects = recorded::archive();
     objects.insert("shipper/2-1.json".to_owned(), recorded::claim(2, 14, Some(20)));
     let server = Server::start(&objects);
-    let succeeds = |fault| restored_keys(server.with_fault(fault), "").is_ok();
+    let succeeds = |fault| restore(server.with_fault(fault), LATEST).is_ok();
     assert!(!succeeds(None));
 
     let mut faults = server.all_faults();

@@ -1,6 +1,6 @@
 //! A read-only S3 server on loopback that has one fault at a time, and remembers which requests a command makes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -67,6 +67,11 @@ impl Fault {
             }
             Self::Removed(_) => true,
         }
+    }
+
+    /// Returns whether the fault leaves the replies to these requests as they are.
+    pub fn spares(&self, requests: &BTreeSet<String>) -> bool {
+        matches!(self, Self::Reply { request, .. } if !requests.contains(request))
     }
 
     pub fn is_always_unsorted(&self) -> bool {
@@ -150,6 +155,11 @@ impl Server {
             ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].contains(&name).then(|| "test".to_owned())
         };
         Store::open_with(&url, Missing::Refused, &key, Retries::Immediate).unwrap()
+    }
+
+    /// Returns the requests of the last case.
+    pub fn requests(&self) -> BTreeSet<String> {
+        self.state.lock().unwrap().requests.keys().cloned().collect()
     }
 
     /// Returns every fault that concerns the requests of the last case.
