@@ -58,7 +58,8 @@ enum Fault {
     Stop,
     /// The member's wall clock is wrong by this many seconds.
     ClockStep(i64),
-    /// All members restart, one with a clock that is wrong by this many seconds and is corrected later.
+    /// The member restarts with a clock that is wrong by this many seconds, and uploads until the clock is corrected.
+    /// S3 refuses all requests of a member whose clock is wrong by more than 15 minutes.
     BootWithClock(i64),
     /// The member restarts with a public key whose private key is lost. Only an encrypted archive can refuse it.
     WrongKey,
@@ -78,7 +79,7 @@ const FAULTS: [(&str, Fault); 13] = [
     ("clock-far-behind", Fault::ClockStep(-7200)),
     ("access-denied", Fault::RefuseWrites((403, "AccessDenied"))),
     ("storage-full", Fault::RefuseWrites((507, "XMinioStorageFull"))),
-    ("boot-ahead", Fault::BootWithClock(7200)),
+    ("boot-ahead", Fault::BootWithClock(600)),
     ("boot-behind", Fault::BootWithClock(-600)),
     ("wrong-key", Fault::WrongKey),
     ("logs-refused", Fault::RefuseLogs),
@@ -144,8 +145,7 @@ impl Drill {
 
     /// Injects a fault and ends it. Three of four faults hit the uploading member.
     fn suffer(&mut self, fault: Fault) -> anyhow::Result<()> {
-        let name = status(&self.cluster.members[0])?.shipper_name;
-        let uploader: usize = name.trim_start_matches('n').parse().context("no member uploads")?;
+        let uploader = self.wait_for_uploader(0, &[0, 1, 2])?;
         let victim = (uploader + usize::from(self.draw.below(4) == 0)) % 3;
         let others = [(victim + 1) % 3, (victim + 2) % 3];
         let duration = Duration::from_secs(5 + self.draw.below(12));
@@ -178,7 +178,10 @@ impl Drill {
             }
             Fault::BootWithClock(seconds) => {
                 self.set_clock(victim, seconds)?;
-                self.cut_power(victim, others)?;
+                self.cluster.members[victim].kill()?;
+                self.wait_for_uploader(others[0], &others)?;
+                self.cluster.members[victim].run()?;
+                self.transfer_uploads(victim, others)?;
                 self.observe_wrong_clock(victim, duration / 2)?;
             }
             Fault::WrongKey if self.is_encrypted => {
@@ -228,13 +231,28 @@ impl Drill {
         self.set_clock(member, 0)
     }
 
-    /// Kills and restarts all members. `first` is down for the shortest time, so it keeps the claim if it has it. If only
-    /// that member restarted, another one would take over at once.
-    fn cut_power(&mut self, first: usize, others: [usize; 2]) -> anyhow::Result<()> {
-        let members = &mut self.cluster.members;
-        [others[0], others[1], first].into_iter().try_for_each(|number| members[number].kill())?;
-        [first, others[0], others[1]].into_iter().try_for_each(|number| members[number].spawn())?;
-        members.iter_mut().try_for_each(Member::wait_serving)
+    /// Waits until `observer` reports that one of the `candidates` uploads, and returns that member.
+    fn wait_for_uploader(&self, observer: usize, candidates: &[usize]) -> anyhow::Result<usize> {
+        let mut found = None;
+        eventually(&format!("one of the members {candidates:?} uploads"), || {
+            let name = status(&self.cluster.members[observer])?.shipper_name;
+            found = candidates.iter().copied().find(|number| name == format!("n{number}"));
+            Ok(found.is_some())
+        })?;
+        found.context("no member uploads")
+    }
+
+    /// Stops the other members until `member` uploads.
+    fn transfer_uploads(&mut self, member: usize, mut others: [usize; 2]) -> anyhow::Result<()> {
+        let uploader = self.wait_for_uploader(member, &[0, 1, 2])?;
+        others.sort_by_key(|number| *number == uploader);
+        for number in others {
+            self.cluster.members[number].stop()?;
+        }
+        self.wait_for_uploader(member, &[member])?;
+
+        others.into_iter().try_for_each(|number| self.cluster.members[number].spawn())?;
+        self.cluster.members.iter_mut().try_for_each(Member::wait_serving)
     }
 
     fn restart_with_key(&mut self, member: usize, key: &str) -> anyhow::Result<()> {
