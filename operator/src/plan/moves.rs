@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::report::Problem;
 use super::settings::{has_settings_of_spec, has_unproven_settings, is_move_pending, keeps_own, rejection};
 use super::step::{Doing, Note, Step};
+use super::trial::Trial;
 use super::world::{Member, World};
 use super::{Decision, pods, problems, trial};
 use crate::api::Move;
@@ -37,12 +38,12 @@ pub(super) fn is_last_moved(world: &World, member: &Member) -> bool {
 
 /// Returns the next step in replacing a member's pod with one that has the spec. `stop` ends the current pod.
 pub(super) fn move_member(world: &World, member: &Member, stop: Step, doing: Doing) -> Option<Decision> {
+    let trial = Trial::of(world);
     let begins_trial = world.serves(member) && !has_settings_of_spec(world, member);
-    let needs_trial = begins_trial || trial::member(world).is_some();
+    let needs_trial = begins_trial || trial.member().is_some();
 
     // A failing member may have begun to serve since its move was recorded. The record must then be corrected.
-    let lacks_trial =
-        needs_trial && world.noted.last_move.as_ref().is_some_and(|last| last.trial == Some(false));
+    let lacks_trial = needs_trial && matches!(trial, Trial::Idle);
     let needs_record = if is_move_pending(world, member) { lacks_trial } else { keeps_own(world, member) };
     if !needs_record {
         return Some(Decision::Do(stop, doing));

@@ -85,14 +85,13 @@ pub(super) fn fallback(world: &World, member: &Member) -> Arc<Settings> {
     }
 }
 
-/// Makes the settings with which a member serves its own. Those that replace other ones must first pass the trial period.
+/// Makes the settings with which a member serves its own.
 pub(super) fn record(world: &World) -> Option<Decision> {
     let mut serving = world.current().filter(|member| world.peer(member).is_some_and(|peer| peer.serves));
 
     serving.find_map(|member| {
         let settings = member.pod_settings()?;
-        let is_in_doubt = member.has_served_with_other_settings() && !trial::has_passed(member);
-        if member.served_settings.as_ref() == Some(settings) || is_in_doubt {
+        if member.served_settings.as_ref() == Some(settings) || !trial::may_keep_settings(member) {
             return None;
         }
 

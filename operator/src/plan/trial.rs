@@ -28,34 +28,65 @@ use crate::api::{Move, names};
 /// For how long a member must be ready with new settings before they count as working.
 const TRIAL_PERIOD: Duration = Duration::from_secs(60);
 
+/// The state of the trial. The rules read this, and not `status.lastMove.trial`.
+#[derive(Clone, Copy)]
+pub(super) enum Trial<'a> {
+    /// The status says that no member is on trial.
+    Idle,
+    /// The status names this voter.
+    Running(&'a Member),
+    /// The status names a member that no longer votes. The record must end, because a replacement may get that name.
+    Abandoned(&'a str),
+    /// The status says nothing, as in a new cluster or after an operator up to 0.8.0, and no voter has got a change.
+    Unrecorded,
+    /// The status says nothing, but voters have got a change. This is the least proven of them.
+    Inferred(&'a Member),
+}
+
+impl<'a> Trial<'a> {
+    pub(super) fn of(world: &'a World) -> Self {
+        match &world.noted.last_move {
+            Some(Move { trial: Some(false), .. }) => Self::Idle,
+            Some(Move { trial: Some(true), member: name, .. }) => {
+                voters(world).find(|voter| voter.name == *name).map_or(Self::Abandoned(name), Self::Running)
+            }
+            Some(Move { trial: None, .. }) | None => Self::infer(world),
+        }
+    }
+
+    fn infer(world: &'a World) -> Self {
+        let is_incomplete = is_incomplete(world);
+        let has_got_change = |voter: &&Member| {
+            has_unproven_settings(world, voter)
+                || is_move_pending(world, voter)
+                || rejection(world, voter).is_some()
+                || (is_incomplete && has_settings_of_spec(world, voter))
+        };
+
+        let least_proven = voters(world).filter(has_got_change).min_by_key(|voter| ready_for(voter));
+        least_proven.map_or(Self::Unrecorded, Self::Inferred)
+    }
+
+    /// Returns the member on trial.
+    pub(super) fn member(self) -> Option<&'a Member> {
+        match self {
+            Self::Running(member) | Self::Inferred(member) => Some(member),
+            Self::Idle | Self::Abandoned(_) | Self::Unrecorded => None,
+        }
+    }
+}
+
 fn voters(world: &World) -> impl Iterator<Item = &Member> {
     world.current().filter(move |member| member.voted && member.may_vote() && !world.was_removed(member))
 }
 
-/// Returns the member on trial.
-pub(super) fn member(world: &World) -> Option<&Member> {
-    match &world.noted.last_move {
-        Some(Move { trial: Some(false), .. }) => None,
-        Some(Move { trial: Some(true), member: name, .. }) => voters(world).find(|voter| voter.name == *name),
-        _ => unrecorded_member(world),
-    }
-}
-
-/// Operators up to 0.8.0 recorded no trials. Of the voters that have got a change, the least proven one is on trial.
-fn unrecorded_member(world: &World) -> Option<&Member> {
-    let is_incomplete = is_incomplete(world);
-    let has_got_change = |voter: &&Member| {
-        has_unproven_settings(world, voter)
-            || is_move_pending(world, voter)
-            || rejection(world, voter).is_some()
-            || (is_incomplete && has_settings_of_spec(world, voter))
-    };
-
-    voters(world).filter(has_got_change).min_by_key(|voter| ready_for(voter))
+/// Returns the member on trial, or else the first voter that `must_be_awaited` although it has no trial.
+fn awaited(world: &World, must_be_awaited: impl Fn(&World, &Member) -> bool) -> Option<&Member> {
+    Trial::of(world).member().or_else(|| voters(world).find(|voter| must_be_awaited(world, voter)))
 }
 
 pub(super) fn is_on_trial(world: &World, voter: &Member) -> bool {
-    member(world).is_some_and(|tried| tried.name == voter.name)
+    Trial::of(world).member().is_some_and(|tried| tried.name == voter.name)
 }
 
 /// Returns whether a voter still has other settings than the spec.
@@ -75,8 +106,14 @@ fn was_oom_killed(member: &Member) -> bool {
 }
 
 /// Returns whether the settings of a member's pod count as working.
-pub(super) fn has_passed(member: &Member) -> bool {
+fn has_passed(member: &Member) -> bool {
     ready_for(member) >= TRIAL_PERIOD && !was_oom_killed(member)
+}
+
+/// Returns whether the settings of a serving member's pod may become its own. Those that replace other ones must first
+/// pass the trial period.
+pub(super) fn may_keep_settings(member: &Member) -> bool {
+    !member.has_served_with_other_settings() || has_passed(member)
 }
 
 /// Returns whether a change waits for another spec, because this voter was OOM-killed with the current one.
@@ -88,44 +125,47 @@ pub(super) fn has_failed(world: &World, voter: &Member) -> bool {
 
 /// Records the settings that have proved to work, and then the end of the trial.
 pub(super) fn record_outcome(world: &World) -> Option<Decision> {
-    settings::record(world).or_else(|| end(world)).or_else(|| exempt_new_member(world))
+    settings::record(world).or_else(|| record_idle(world))
 }
 
-/// A new member gets a change without a trial. Unless the status says so, [`unrecorded_member`] would infer one.
-fn exempt_new_member(world: &World) -> Option<Decision> {
-    let is_recorded = world.noted.last_move.as_ref().is_some_and(|last| last.pending || last.trial.is_some());
-    if is_recorded || member(world).is_some() || !is_incomplete(world) {
+/// Records that no member is on trial, once that is due.
+fn record_idle(world: &World) -> Option<Decision> {
+    let ended = |name: &str| note_idle(name, format!("the trial of {name} has ended"));
+
+    match Trial::of(world) {
+        Trial::Idle => None,
+        Trial::Running(tried) | Trial::Inferred(tried) if cannot_end(world, tried) => None,
+        // A reverted spec has been proved too. That is not known of an inferred trial, because earlier operators took one
+        // ready probe as proof of settings.
+        Trial::Running(tried) if !is_spec_new(world, tried) => Some(ended(&tried.name)),
+        Trial::Running(tried) | Trial::Inferred(tried) => {
+            (ready_for(tried) >= TRIAL_PERIOD && world.serves(tried)).then(|| ended(&tried.name))
+        }
+        Trial::Abandoned(name) => Some(ended(name)),
+        // A new member gets a change without a trial. Unless the status says so, one is inferred as soon as it votes.
+        Trial::Unrecorded => {
+            Some(note_idle(&new_member_in_change(world)?.name, "updating the status".to_owned()))
+        }
+    }
+}
+
+fn note_idle(name: &str, text: String) -> Decision {
+    let idle = Move { member: name.to_owned(), pending: false, trial: Some(false) };
+    Decision::Do(Step::Note(Note::Move(Some(idle))), doing(Why::Waiting, text))
+}
+
+fn cannot_end(world: &World, tried: &Member) -> bool {
+    is_move_pending(world, tried) || rejection(world, tried).is_some() || has_failed(world, tried)
+}
+
+fn new_member_in_change(world: &World) -> Option<&Member> {
+    // The status holds one move, and a pending one must stay.
+    let is_moving = world.noted.last_move.as_ref().is_some_and(|last| last.pending);
+    if is_moving || !is_incomplete(world) {
         return None;
     }
 
-    let new = world.current().find(|member| !member.voted && member.pod.is_some())?;
-    let note = Note::Move(Some(Move { member: new.name.clone(), pending: false, trial: Some(false) }));
-    Some(Decision::Do(Step::Note(note), doing(Why::Waiting, "updating the status")))
-}
-
-fn end(world: &World) -> Option<Decision> {
-    let name = match (member(world), &world.noted.last_move) {
-        (Some(tried), _) if is_over(world, tried) => &tried.name,
-        // The member is gone, and its replacement may get the same name.
-        (None, Some(Move { trial: Some(true), member: name, .. })) => name,
-        _ => return None,
-    };
-
-    let ended = Move { member: name.clone(), pending: false, trial: Some(false) };
-    let doing = doing(Why::Waiting, format!("the trial of {name} has ended"));
-    Some(Decision::Do(Step::Note(Note::Move(Some(ended))), doing))
-}
-
-fn is_over(world: &World, tried: &Member) -> bool {
-    if is_move_pending(world, tried) || rejection(world, tried).is_some() || has_failed(world, tried) {
-        return false;
-    }
-
-    // A reverted spec has been proved too. But earlier operators took one ready probe as proof of settings.
-    let is_recorded = world.noted.last_move.as_ref().is_some_and(|last| last.trial.is_some());
-    let has_proved_spec = is_recorded && !is_spec_new(world, tried);
-
-    has_proved_spec || (ready_for(tried) >= TRIAL_PERIOD && world.serves(tried))
+    world.current().find(|member| !member.voted && member.pod.is_some())
 }
 
 /// Returns the member on trial, if the failing `voter` must keep its settings because of it.
@@ -137,7 +177,7 @@ pub(super) fn blocking_repair<'a>(world: &'a World, voter: &Member) -> Option<&'
         return None;
     }
 
-    member(world).filter(|tried| tried.name != voter.name)
+    Trial::of(world).member().filter(|tried| tried.name != voter.name)
 }
 
 /// Returns why the serving `voter` must not be restarted with the spec.
@@ -158,18 +198,18 @@ pub(super) fn restart_obstacle(world: &World, voter: &Member) -> Option<String> 
         return None;
     }
 
-    // A repaired or new member has had no trial, but a rolling restart gives it the same time to fail.
-    let is_in_doubt = |other: &&Member| has_settings_of_spec(world, other) && !has_passed(other);
-    let awaited = member(world).or_else(|| voters(world).find(is_in_doubt))?;
-
+    let awaited = awaited(world, delays_restart)?;
     (awaited.name != voter.name).then(|| describe_wait(world, awaited))
+}
+
+/// A repaired or new member has had no trial, but a rolling restart gives it the same time to fail.
+fn delays_restart(world: &World, voter: &Member) -> bool {
+    has_settings_of_spec(world, voter) && !has_passed(voter)
 }
 
 /// Describes the wait for the last member of a change.
 pub(super) fn progress(world: &World) -> Option<String> {
-    let awaited =
-        member(world).or_else(|| voters(world).find(|voter| has_unproven_settings(world, voter)))?;
-    Some(describe_wait(world, awaited))
+    Some(describe_wait(world, awaited(world, has_unproven_settings)?))
 }
 
 fn describe_wait(world: &World, awaited: &Member) -> String {
@@ -192,18 +232,10 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
         return decision;
     }
 
-    // A repaired member counts too, unless it has no node on which to try its settings.
-    let has_node = |voter: &Member| {
-        !voter.is_on_lost_node()
-            && voter.pod_failure().is_none_or(|failure| failure.kind != PodFailureKind::Schedule)
-    };
-    let is_in_doubt = |voter: &&Member| {
-        has_failed(world, voter) || (has_unproven_settings(world, voter) && has_node(voter))
-    };
     // No trial begins while a voter has no node, or for an edit that leaves the pods as they are.
     let is_untried =
         voters(world).all(|voter| is_spec_new(world, voter) && !world.is_updated(voter) && has_node(voter));
-    let cause = match member(world).or_else(|| voters(world).find(is_in_doubt)) {
+    let cause = match awaited(world, delays_switch) {
         Some(awaited) => describe_wait(world, awaited),
         None if is_untried => "a member must first be ready with the new settings".to_owned(),
         None => return decision,
@@ -214,6 +246,16 @@ pub(super) fn check_switch(world: &World, decision: Decision) -> Decision {
          upgrade of the operator has changed the default image, set spec.image to the earlier one"
     );
     Decision::Background(doing(Why::Waiting, text))
+}
+
+/// A repaired member delays a restore or a promotion too, unless it has no node on which to try its settings.
+fn delays_switch(world: &World, voter: &Member) -> bool {
+    has_failed(world, voter) || (has_unproven_settings(world, voter) && has_node(voter))
+}
+
+fn has_node(voter: &Member) -> bool {
+    !voter.is_on_lost_node()
+        && voter.pod_failure().is_none_or(|failure| failure.kind != PodFailureKind::Schedule)
 }
 
 /// Reports a change that waits because of an OOM kill.
