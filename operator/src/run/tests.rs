@@ -4,6 +4,7 @@ mod admission;
 mod drift;
 mod failed_calls;
 mod metadata;
+mod stored;
 mod unreadable;
 mod users;
 mod volumes;

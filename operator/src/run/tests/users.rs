@@ -11,6 +11,11 @@ use crate::run::accounts::{self, AccountsOutcome};
 use crate::run::fake_member::{Answer, FakeMember, REFUSED};
 use crate::run::{status, undeclared};
 
+/// The marks that release 0.10.0 stores in the data: all roles, and the roles of each user.
+const STORED_ROLES: &str = r#"["app", "other", "retcd.io/managed", "retcd.io/managed/app", "retcd.io/managed/root",
+    "retcd.io/unconfirmed", "retcd.io/unconfirmed/other", "root"]"#;
+const STORED_USERS: &str = r#"{"app": ["retcd.io/managed"], "other": ["retcd.io/unconfirmed"], "root": ["retcd.io/managed", "root"]}"#;
+
 /// The roles of each user.
 type Users = BTreeMap<String, BTreeSet<String>>;
 
@@ -334,6 +339,28 @@ async fn marked_roles_are_only_reported_if_the_operator_has_no_record_of_account
     cluster.declare_roles(&["new"]).await;
     assert_eq!(cluster.roles(), ["app", "new"]);
     assert!(cluster.report().await.is_some_and(|text| text.contains(r#"["app"]"#)));
+}
+
+#[tokio::test]
+async fn stored_marks_keep_their_meaning() {
+    let stored = Data {
+        users: serde_json::from_str(STORED_USERS).unwrap(),
+        roles: serde_json::from_str(STORED_ROLES).unwrap(),
+    };
+
+    let mut cluster = Cluster::new(&["app"]).await;
+    cluster.declare_roles(&["app"]).await;
+    cluster.restore(&stored).await;
+    assert_eq!((&cluster.backup().users, &cluster.backup().roles), (&stored.users, &stored.roles));
+
+    let mut cluster = Cluster::new(&[]).await;
+    cluster.restore(&stored).await;
+    assert_eq!(cluster.names(), ["other", "root"]);
+    assert_eq!(cluster.roles(), ["other"]);
+
+    let accounts = &cluster.server.all("etcdclusters")["demo"]["status"]["accounts"];
+    assert_eq!(accounts["unconfirmedUsers"], json!(["other"]));
+    assert_eq!(accounts["unconfirmedRoles"], json!(["other"]));
 }
 
 #[tokio::test]
