@@ -2,7 +2,8 @@
 //!
 //! The status records what was applied, with the resource versions of the Secrets. Members are contacted only after a
 //! change, and a password is set only when its Secret has changed. After a restore the data holds older accounts, so
-//! everything is applied again. `undeclared` decides which users and roles are deleted.
+//! everything is applied again, and no restored password stays valid. `undeclared` decides which users and roles are
+//! deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +15,8 @@ use kube::ResourceExt as _;
 use super::Failed;
 use super::context::Operator;
 use super::secrets::{
-    Missing, Then, applied_password_secret, make_root_password, read, read_own, value_with_version, version,
-    write,
+    Missing, Then, applied_password_secret, make_root_password, random_password, read, read_own,
+    value_with_version, version, write,
 };
 use super::undeclared::{self, Kind, MANAGED};
 use crate::api::{Access, Accounts, Auth, EtcdCluster, Permission, Role, names};
@@ -118,7 +119,8 @@ pub(super) enum AccountsOutcome {
     /// The cluster ID is not known yet.
     NotYet,
     Unchanged,
-    /// The undeclared users and roles are deleted, but a password is missing. If it is root's, nothing else is applied.
+    /// The undeclared users and roles are deleted, but a Secret is missing. Without any password for root, nothing else
+    /// is applied.
     Incomplete(Problem),
     /// `spec.auth` was removed, so authentication was disabled.
     Disabled,
@@ -179,6 +181,9 @@ pub(super) async fn settle(
         unconfirmed_roles: undeclared::still_unconfirmed(client, Kind::Role, &applied.unconfirmed_roles)
             .await?,
     };
+    // In any other case, a missing Secret must not lock out a user that works.
+    let has_restored_passwords = status.awaits_accounts && !has_same_data(&applied, &wanted);
+
     let users = auth.users.iter().map(|user| (user.name.as_str(), &user.password_secret));
     for (user, secret) in users.chain([(ROOT, &root_secret)]) {
         let version = match value_with_version(operator, cluster, secret, "password").await {
@@ -187,6 +192,11 @@ pub(super) async fn settle(
                 version
             }
             Err(Missing::Problem(problem)) => {
+                if has_restored_passwords
+                    && let Some(password) = interim_password(operator, cluster, user).await?
+                {
+                    passwords.insert(user.to_owned(), password);
+                }
                 missing_password.get_or_insert(problem);
                 Default::default()
             }
@@ -218,6 +228,16 @@ pub(super) async fn settle(
     let data = [("password".to_owned(), password)].into();
     write(operator, cluster, (&own_secret, "Opaque", Then::Stays), data).await?;
     Ok(AccountsOutcome::Applied(wanted))
+}
+
+/// Returns what replaces a restored password, which may have leaked, until the user's Secret exists. Nobody learns the
+/// random one. Root gets the last applied one, with which the operator logs in.
+async fn interim_password(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    user: &str,
+) -> Result<Option<String>, Failed> {
+    if user == ROOT { last_password(operator, cluster).await } else { random_password().map(Some) }
 }
 
 /// Returns the fingerprint of `auth`, a dash, and the fingerprint of the data: its epoch and cluster ID. A restore

@@ -269,12 +269,16 @@ pub async fn make_root_password(operator: &Operator, cluster: &EtcdCluster) -> R
     if read(operator, cluster, &secret).await?.is_some() {
         return Ok(());
     }
+    let data =
+        [("username".to_owned(), "root".to_owned()), ("password".to_owned(), random_password()?)].into();
+    write(operator, cluster, (&secret, "kubernetes.io/basic-auth", Then::Stays), data).await
+}
+
+pub(super) fn random_password() -> Result<String, Failed> {
     let mut bytes = [0; 24];
     let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
     random
         .fill(&mut bytes)
         .map_err(|_| Failed::Other("cannot get random bytes from the operating system".to_owned()))?;
-    let password = gotext::hex(&bytes);
-    let data = [("username".to_owned(), "root".to_owned()), ("password".to_owned(), password)].into();
-    write(operator, cluster, (&secret, "kubernetes.io/basic-auth", Then::Stays), data).await
+    Ok(gotext::hex(&bytes))
 }

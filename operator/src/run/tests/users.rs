@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use client::proto::etcdserverpb as pb;
-use prost::Message as _;
+use prost::Message;
 
 use super::*;
 use crate::run::accounts::{self, AccountsOutcome};
@@ -23,6 +23,7 @@ type Users = BTreeMap<String, BTreeSet<String>>;
 struct Data {
     users: Users,
     roles: BTreeSet<String>,
+    passwords: BTreeMap<String, String>,
 }
 
 fn answer(data: &mut Data, method: &str, request: &[u8]) -> Answer {
@@ -41,6 +42,16 @@ fn answer(data: &mut Data, method: &str, request: &[u8]) -> Answer {
             let roles = data.roles.iter().cloned().collect();
             return Ok(pb::AuthRoleListResponse { header: None, roles }.encode_to_vec());
         }
+        "UserAdd" => {
+            let pb::AuthUserAddRequest { name, password, .. } = Message::decode(request).expect("a request");
+            data.users.insert(name.clone(), BTreeSet::new());
+            data.passwords.insert(name, password);
+        }
+        "UserChangePassword" => {
+            let pb::AuthUserChangePasswordRequest { name, password, .. } =
+                Message::decode(request).expect("a request");
+            data.passwords.insert(name, password);
+        }
         _ => return answer_about_users(&mut data.users, method, request),
     }
     Ok(Vec::new())
@@ -49,7 +60,7 @@ fn answer(data: &mut Data, method: &str, request: &[u8]) -> Answer {
 fn answer_about_users(users: &mut Users, method: &str, request: &[u8]) -> Answer {
     let pb::AuthUserGrantRoleRequest { user, role } = match method {
         // These requests all begin with the name of a user.
-        "UserGet" | "UserAdd" | "UserDelete" | "UserGrantRole" | "UserRevokeRole" => {
+        "UserGet" | "UserDelete" | "UserGrantRole" | "UserRevokeRole" => {
             pb::AuthUserGrantRoleRequest::decode(request).expect("a request")
         }
         "UserList" => {
@@ -60,7 +71,6 @@ fn answer_about_users(users: &mut Users, method: &str, request: &[u8]) -> Answer
     };
 
     match (method, users.get_mut(&user)) {
-        ("UserAdd", _) => drop(users.insert(user, BTreeSet::new())),
         (_, None) => return Err((REFUSED, "etcdserver: user name not found")),
         ("UserDelete", _) => drop(users.remove(&user)),
         ("UserGrantRole", Some(roles)) => drop(roles.insert(role)),
@@ -128,6 +138,32 @@ impl Cluster {
         self.settle().await;
     }
 
+    /// Declares `app`, `web` and root, each with a Secret of its own name and the password `old`.
+    async fn with_own_secrets() -> Self {
+        let cluster = Self::new(&[]).await;
+        cluster.set_secrets("old");
+
+        let users = ["app", "web"].map(|name| json!({"name": name, "passwordSecret": name}));
+        let auth = json!({"rootSecret": "root", "users": users});
+        cluster.server.change("etcdclusters", "demo", &json!({"spec": {"auth": auth}}));
+        cluster.settle().await;
+        cluster
+    }
+
+    fn set_secrets(&self, password: &str) {
+        ["app", "web", "root"].into_iter().for_each(|name| self.set_secret(name, password));
+    }
+
+    fn set_secret(&self, name: &str, password: &str) {
+        self.server.remove("secrets", name);
+        self.server.put("secrets", secret(name, &[("password", password)]));
+    }
+
+    /// Returns the passwords of `app`, `web` and root.
+    fn passwords(&self) -> [String; 3] {
+        ["app", "web", "root"].map(|user| self.backup().passwords[user].clone())
+    }
+
     fn add_role_by_hand(&self, name: &str) {
         self.data.lock().unwrap().roles.insert(name.to_owned());
     }
@@ -152,7 +188,8 @@ impl Cluster {
     fn switch_to(&mut self, backup: &Data) {
         self.data.lock().unwrap().clone_from(backup);
         self.epoch += 1;
-        self.server.change("etcdclusters", "demo", &json!({"status": {"epoch": self.epoch}}));
+        let status = json!({"epoch": self.epoch, "awaitsAccounts": true});
+        self.server.change("etcdclusters", "demo", &json!({"status": status}));
     }
 
     async fn restore(&mut self, backup: &Data) {
@@ -346,6 +383,7 @@ async fn stored_marks_keep_their_meaning() {
     let stored = Data {
         users: serde_json::from_str(STORED_USERS).unwrap(),
         roles: serde_json::from_str(STORED_ROLES).unwrap(),
+        ..Data::default()
     };
 
     let mut cluster = Cluster::new(&["app"]).await;
@@ -381,4 +419,62 @@ async fn clients_are_admitted_only_after_the_removed_accounts_are_gone_even_if_a
     cluster.settle().await;
     assert!(cluster.admits_clients().await);
     assert_eq!((cluster.names(), cluster.roles()), (vec!["app".to_owned(), "root".to_owned()], vec![]));
+}
+
+#[tokio::test]
+async fn a_missing_secret_delays_no_other_password_and_locks_nobody_out() {
+    let cluster = Cluster::with_own_secrets().await;
+
+    cluster.set_secrets("new");
+    cluster.server.remove("secrets", "app");
+    cluster.declare_roles(&["added"]).await;
+    assert_eq!(cluster.passwords(), ["old", "new", "new"]);
+    assert_eq!(cluster.roles(), ["added"]);
+
+    // An adopted or re-created cluster has no record of its accounts.
+    cluster.server.change("etcdclusters", "demo", &json!({"status": {"accounts": null}}));
+    cluster.settle().await;
+    assert_eq!(cluster.passwords(), ["old", "new", "new"]);
+}
+
+/// Clients were admitted while a user without a usable Secret had its restored password, which may have leaked.
+#[tokio::test]
+async fn a_restored_password_is_replaced_although_its_secret_is_missing() {
+    let faults: [fn(&Cluster); 2] =
+        [|cluster| cluster.server.remove("secrets", "app"), |cluster| cluster.set_secret("app", "")];
+    let mut interim_passwords = BTreeSet::new();
+
+    for fault in faults {
+        let mut cluster = Cluster::with_own_secrets().await;
+        let backup = cluster.backup();
+        cluster.set_secrets("new");
+        cluster.settle().await;
+
+        fault(&cluster);
+        cluster.switch_to(&backup);
+        cluster.settle().await;
+        assert!(cluster.admits_clients().await);
+
+        let [app, others @ ..] = cluster.passwords();
+        assert!(app.len() >= 32 && interim_passwords.insert(app), "it is not random");
+        assert_eq!(others, ["new", "new"]);
+
+        cluster.set_secret("app", "new");
+        cluster.settle().await;
+        assert_eq!(cluster.passwords(), ["new", "new", "new"]);
+    }
+}
+
+/// Without the Secret of root, all users kept their restored passwords.
+#[tokio::test]
+async fn restored_passwords_are_replaced_although_the_secret_of_root_is_missing() {
+    let mut cluster = Cluster::with_own_secrets().await;
+    let backup = cluster.backup();
+    cluster.set_secrets("new");
+    cluster.settle().await;
+
+    cluster.server.remove("secrets", "root");
+    cluster.restore(&backup).await;
+    assert!(cluster.admits_clients().await);
+    assert_eq!(cluster.passwords(), ["new", "new", "new"]);
 }
