@@ -1,7 +1,8 @@
 //! The pod that raises the revision of a promoted member.
 //!
 //! `--force-new-cluster` cannot do that, and a snapshot restore would omit the writes that only the WAL holds. So the pod
-//! runs `etcdutl salvage`, and accepts its result only if it has found no damage.
+//! runs `etcdutl salvage`, and accepts its result only if it has found no damage, apart from what a member
+//! that passes `etcdutl check` would start with anyway.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kube::ResourceExt as _;
@@ -102,6 +103,32 @@ mod tests {
         assert_eq!(codes, [None, None, Some(1)]);
         assert!(fs::read(new.join("member.tmp/snap/db")).unwrap().is_empty());
         fs::remove_dir_all(dir).unwrap();
+    }
+
+    /// The promotion of a member whose node had lost power during a write did not raise the revision.
+    #[test]
+    fn a_doubt_is_accepted_if_the_member_would_start_with_it_anyway() {
+        let dir = std::env::temp_dir().join(format!("raise-doubt-{}", std::process::id()));
+        let (old, new) = (dir.join("old"), dir.join("new"));
+
+        for (severity, code, would_start, is_accepted) in [
+            ("doubt", "wal-end", true, true),
+            ("doubt", "wal-end", false, false),
+            ("doubt", "database-damaged", true, true),
+            ("doubt", "database-damaged", false, false),
+            ("doubt", "auth-lost", true, false),
+            ("loss", "missing-entries", true, false),
+        ] {
+            fs::create_dir_all(new.join("member")).unwrap();
+            let report = json!({"findings": [{"severity": severity, "code": code}]});
+            fs::write(new.join("member/salvage-report.json"), report.to_string()).unwrap();
+
+            let check = format!(r#"[ "$*" = "check --data-dir {}" ] && {would_start}"#, old.display());
+            let output = run(&old, &new, &check);
+
+            assert_eq!(output.status.success(), is_accepted, "{code}: {output:?}");
+            fs::remove_dir_all(&dir).unwrap();
+        }
     }
 
     #[test]

@@ -41,6 +41,9 @@ while case $findings in *"$doubt"*) true ;; *) false ;; esac do
   code=${findings%%\"*}
   case $code in
     unverified-data | other-members | uncommitted-entries) ;;
+    # A power failure leaves a torn write, and a repair leaves the replaced database. The member would start with those
+    # anyway, so a refusal would only keep its revision low.
+    wal-end | database-damaged) etcdutl check --data-dir "$old" > /dev/null || refuse "$code" ;;
     *) refuse "$code" ;;
   esac
 done
