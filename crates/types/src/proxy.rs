@@ -9,6 +9,9 @@
 
 use std::net::IpAddr;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use percent_encoding::percent_decode_str;
+
 /// The proxy configuration of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyRules {
@@ -84,7 +87,9 @@ impl Proxy {
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let rest = rest.split(['/', '?', '#']).next().unwrap_or_default();
         let (credentials, host_port) = match rest.rsplit_once('@') {
-            Some((credentials, host_port)) => (Some(unescape(credentials)), host_port),
+            Some((credentials, host_port)) => {
+                (Some(percent_decode_str(credentials).decode_utf8_lossy().into_owned()), host_port)
+            }
             None => (None, rest),
         };
         let scheme = scheme.to_ascii_lowercase();
@@ -105,7 +110,7 @@ impl Proxy {
     pub fn authorization(&self) -> Option<String> {
         let credentials = self.credentials.as_ref()?;
         let whole = if credentials.contains(':') { credentials.clone() } else { format!("{credentials}:") };
-        Some(format!("Basic {}", base64(whole.as_bytes())))
+        Some(format!("Basic {}", BASE64_STANDARD.encode(whole)))
     }
 
     /// Builds a `CONNECT` request for a tunnel to `authority` (`host:port`). Read the response up to the first empty
@@ -183,36 +188,6 @@ fn split_port(text: &str) -> Option<(&str, &str)> {
         Some(host) => Some((host, port)),
         None => (!host.contains(':')).then_some((host, port)),
     }
-}
-
-/// Decodes percent escapes, for example `%40` to `@`.
-fn unescape(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let escaped =
-            after.get(..2).filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
-        let escaped =
-            escaped.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        rest = if escaped.is_some() { &after[2..] } else { after };
-        bytes.push(escaped.unwrap_or(*first));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// Encodes bytes as base64. This runs once per proxied connection, which does not justify a dependency in this crate.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let group =
-            chunk.iter().fold(0_u32, |group, byte| group << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        for index in 0..4 {
-            let digit = DIGITS[(group >> (18 - 6 * index)) as usize & 63];
-            text.push(if index <= chunk.len() { char::from(digit) } else { '=' });
-        }
-    }
-    text
 }
 
 #[cfg(test)]
