@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 
 use env::real::RealDisk;
 use scratch::Space;
-use types::CompatVersion;
+use types::{CompatVersion, Version};
 
 pub use report::{Report, Verdict};
 
@@ -108,8 +108,8 @@ pub fn wal_owner(wal_dir: &Path) -> Result<wal::Metadata, Error> {
 
 /// Returns the compatibility version for an etcd version such as `3.5.16`.
 fn compat_of(version: &str) -> Result<CompatVersion, Error> {
-    let minor: Vec<_> = version.split('.').take(2).collect();
+    let minor = Version::parse_lenient(version).map(|found| format!("{}.{}", found.major, found.minor));
     let unsupported =
         |_| Error::Failed(format!("a replay needs etcd 3.5, 3.6 or 3.7, but the version is {version}"));
-    minor.join(".").parse().map_err(unsupported)
+    minor.unwrap_or_default().parse().map_err(unsupported)
 }

@@ -20,6 +20,14 @@ impl Version {
         Self { major, minor, patch }
     }
 
+    /// Parses a version that a user or another program wrote, such as `3.5`, `v3.5.16` or `3.6.0-rc.1`. Unlike
+    /// [`FromStr`], it needs only the major and the minor version. A patch that is missing or no number is 0.
+    pub fn parse_lenient(text: &str) -> Option<Self> {
+        let core = text.trim_start_matches('v').split(['-', '+']).next()?;
+        let mut numbers = core.split('.').map(|number| number.parse().ok());
+        Some(Self::new(numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)))
+    }
+
     /// Returns the version with the patch set to 0, which is the form of cluster and storage versions.
     pub const fn without_patch(self) -> Self {
         Self { patch: 0, ..self }
@@ -134,6 +142,17 @@ mod tests {
         assert_eq!("3.8.0-alpha.0".parse::<Version>().unwrap().to_string(), "3.8.0");
         for junk in ["", "3", "3.7", "3.7.1.2", "3.-1.0", "3.+7.0", "a.b.c"] {
             assert!(junk.parse::<Version>().is_err(), "{junk:?}");
+        }
+    }
+
+    #[test]
+    fn lenient_parsing_needs_only_a_minor_version() {
+        for (text, patch) in [("3.5", 0), ("3.5.x", 0), ("v3.5.16", 16), ("3.5.2-rc.1", 2), ("3.5.9+k3s1", 9)]
+        {
+            assert_eq!(Version::parse_lenient(text), Some(Version::new(3, 5, patch)), "{text}");
+        }
+        for junk in ["", "3", "3.", "x.5.0", "not_decided"] {
+            assert_eq!(Version::parse_lenient(junk), None, "{junk:?}");
         }
     }
 

@@ -48,7 +48,7 @@ fn newest(minor: u32) -> Option<&'static str> {
 
 /// Returns the minor version, such as 7 for `3.7.1`.
 pub fn minor(version: &str) -> Option<u32> {
-    version.trim_start_matches('v').split('.').nth(1)?.parse().ok()
+    types::Version::parse_lenient(version).map(|version| version.minor)
 }
 
 /// Chooses the initial release. A cluster that resumes from existing PVCs starts with the release that last ran on them.

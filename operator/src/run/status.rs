@@ -72,7 +72,7 @@ pub async fn write(
         new.leader = roster.peers.iter().find(|peer| peer.id == roster.leader).map(|peer| peer.name.clone());
     }
     let versions = world.current().filter_map(|member| Some(member.answer.as_ref()?.version.clone()));
-    new.version = versions.min_by_key(|version| numbers(version)).or(new.version);
+    new.version = versions.min_by_key(|version| types::Version::parse_lenient(version)).or(new.version);
 
     let revision = world.current().filter_map(|member| Some(member.answer.as_ref()?.revision)).max();
     new.revision_ceiling =
@@ -123,10 +123,6 @@ pub async fn write(
 
 fn count(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
-}
-
-fn numbers(version: &str) -> Vec<u32> {
-    version.split('.').filter_map(|number| number.parse().ok()).collect()
 }
 
 /// Writes the status of each member.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use gotext::quote;
 use http2::Head;
 use tokio::time::Instant;
+use types::Version;
 
 /// Information about the client of a connection.
 #[derive(Clone, Debug, Default)]
@@ -69,9 +70,9 @@ impl CallContext {
         let is_known = |product: &str| product.starts_with("grpc-go/") || product.starts_with("retcd/");
 
         // Other Go programs that use gRPC do not send this version.
-        let version = text("client-api-version").strip_prefix("3.");
-        let minor = version.and_then(|version| version.split('.').next()?.parse::<u32>().ok());
-        minor.is_some_and(|minor| minor >= 4) && text("user-agent").split(' ').any(is_known)
+        let version = Version::parse_lenient(text("client-api-version"));
+        version.is_some_and(|version| version.major == 3 && version.minor >= 4)
+            && text("user-agent").split(' ').any(is_known)
     }
 
     /// Returns the auth token from `token`, or else from `authorization`, without a `Bearer ` prefix.

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
+use types::Version;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -19,7 +20,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// etcd ignores a request while a watch catches up. A gRPC proxy never answers one, and logs each.
 const RESPONSE_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(3600));
 /// Older releases can report progress before they have sent the events, so resuming there would leave a gap.
-const MIN_VERSION: [u32; 3] = [3, 5, 13];
+const MIN_VERSION: Version = Version::new(3, 5, 13);
 /// Behind a load balancer, a status request reaches the stream's member only by chance.
 const MAX_STATUS_ATTEMPTS: usize = 30;
 
@@ -98,5 +99,5 @@ async fn version_of(client: &Client, member_id: u64) -> Option<String> {
 
 /// Returns whether a server of this version reports progress only after it has sent the events.
 pub fn has_reliable_progress(version: &str) -> bool {
-    version.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok()).ge(MIN_VERSION)
+    Version::parse_lenient(version).is_some_and(|version| version >= MIN_VERSION)
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use types::Version;
+
 use super::{list, machine};
 use crate::cause::{Cause, Depth};
 use crate::finding::Finding;
@@ -10,7 +12,7 @@ use crate::state::Product;
 
 /// The first etcd 3.5 release that repairs differences between the two copies of the member list (in the v2 store and
 /// in the v3 backend). Upgrading to 3.6 from an earlier release can bring back removed members.
-const REPAIRED: (u32, u32, u32) = (3, 5, 26);
+const REPAIRED: Version = Version::new(3, 5, 26);
 
 /// The ignored setting that a member reports if its stored peer URLs differ from the advertised ones.
 const PEER_URLS: &str = "initial-advertise-peer-urls";
@@ -91,34 +93,27 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found
 }
 
-/// Parses a version such as `3.5` or `3.5.16-rc.0` into major, minor and patch.
-pub fn parse(version: &str) -> Option<(u32, u32, u32)> {
-    let plain = version.trim_start_matches('v').split(['-', '+']).next()?;
-    let mut numbers = plain.split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)))
-}
-
 fn upgrade(observed: &Observed, target: &str) -> Option<Finding> {
-    let (major, minor, _) = parse(target)?;
+    let Version { major, minor, .. } = Version::parse_lenient(target)?;
     let servers = observed.servers();
     let versions: Vec<_> = servers
         .iter()
-        .filter_map(|server| Some((observed.name(server.id), parse(&server.status.version)?)))
+        .filter_map(|server| {
+            Some((observed.name(server.id), Version::parse_lenient(&server.status.version)?))
+        })
         .collect();
     let blocked = |text: String, next: &str| Some(Finding::error("upgrade-blocked", text, next));
     let oldest = versions.iter().map(|(_, version)| *version).min()?;
-    if (oldest.0, oldest.1) >= (major, minor) {
+    if (oldest.major, oldest.minor) >= (major, minor) {
         return None;
     }
-    if (oldest.0, oldest.1 + 1) != (major, minor) {
+    if (oldest.major, oldest.minor + 1) != (major, minor) {
+        let next = format!("{}.{}", oldest.major, oldest.minor + 1);
         let text = format!(
-            "{}.{} must be upgraded to {}.{} first, not directly to {major}.{minor}",
-            oldest.0,
-            oldest.1,
-            oldest.0,
-            oldest.1 + 1
+            "{}.{} must be upgraded to {next} first, not directly to {major}.{minor}",
+            oldest.major, oldest.minor
         );
-        return blocked(text, &format!("etcdctl doctor --upgrade-to {}.{}", oldest.0, oldest.1 + 1));
+        return blocked(text, &format!("etcdctl doctor --upgrade-to {next}"));
     }
     let (voters, present) = observed.voters(Observed::answers);
     if present < voters {
@@ -128,15 +123,14 @@ fn upgrade(observed: &Observed, target: &str) -> Option<Finding> {
     }
     let early: Vec<_> = versions
         .iter()
-        .filter(|(_, version)| version.1 == 5 && *version < REPAIRED)
+        .filter(|(_, version)| version.minor == 5 && *version < REPAIRED)
         .map(|(name, _)| name.clone())
         .collect();
     if minor == 6 && !early.is_empty() {
         let text =
             format!("removed members may reappear in 3.6: upgrade {} to 3.5.26 or later first", list(&early));
-        let (a, b, c) = oldest;
         return blocked(text, "etcdctl endpoint status --cluster -w table")
-            .map(|finding| finding.measured(format!("{a}.{b}.{c}"), "3.5.26"));
+            .map(|finding| finding.measured(oldest.to_string(), "3.5.26"));
     }
     None
 }
@@ -144,7 +138,7 @@ fn upgrade(observed: &Observed, target: &str) -> Option<Finding> {
 fn mixed(observed: &Observed) -> Option<Finding> {
     let mut minors: BTreeMap<(u32, u32), Vec<String>> = BTreeMap::new();
     for server in observed.servers() {
-        if let Some((major, minor, _)) = parse(&server.status.version) {
+        if let Some(Version { major, minor, .. }) = Version::parse_lenient(&server.status.version) {
             minors.entry((major, minor)).or_default().push(observed.name(server.id));
         }
     }

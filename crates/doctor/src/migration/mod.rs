@@ -13,7 +13,6 @@ use serde::Serialize;
 use types::patch_releases;
 
 use crate::gather::{self, Access};
-use crate::judge::versions;
 use crate::observed::Observed;
 use crate::state::{self, Action, Cluster, Fact, Obstacle, Risks, State, Writes};
 use data::{Agreement, Data};
@@ -223,5 +222,5 @@ fn recommended_etcd(cluster: &Cluster) -> Option<String> {
 
 /// Shortens `3.5.16` to `3.5`.
 fn minor(version: &str) -> Option<String> {
-    versions::parse(version).map(|(major, minor, _)| format!("{major}.{minor}"))
+    types::Version::parse_lenient(version).map(|version| format!("{}.{}", version.major, version.minor))
 }

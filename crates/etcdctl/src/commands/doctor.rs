@@ -212,7 +212,7 @@ fn missing_flags_note(report: &Report, mut connection_flags: Vec<&str>) -> Strin
 fn plan(flags: &Flags) -> Result<Plan, Failure> {
     let choice = Choice::new(&flags.list("only"), &flags.list("skip")).map_err(Failure::arguments)?;
     let upgrade_to = flags.text("upgrade-to");
-    if !upgrade_to.is_empty() && doctor::judge::versions::parse(&upgrade_to).is_none() {
+    if !upgrade_to.is_empty() && types::Version::parse_lenient(&upgrade_to).is_none() {
         return Err(Failure::arguments(format!(
             "--upgrade-to expects a release such as 3.6, not {upgrade_to:?}"
         )));

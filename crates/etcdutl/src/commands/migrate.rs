@@ -32,7 +32,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     migrate(files::disk(), &files, target, flags.bool("force"), super::timeout(flags))
 }
 
-/// Parses a target version of the form `X.Y`.
+/// Parses a target version of the form `X.Y`, with the rules and error messages of etcd.
 fn target(text: &str) -> Result<Version, Failure> {
     let wrong = || {
         let text = format!("wrong target version format, expected \"X.Y\", got {}", quote(text));

@@ -289,7 +289,7 @@ pub async fn upgrade(stage: &Stage) -> anyhow::Result<()> {
 }
 
 fn minor(version: &str) -> anyhow::Result<u32> {
-    let minor = version.split('.').nth(1).and_then(|minor| minor.parse().ok());
+    let minor = types::Version::parse_lenient(version).map(|version| version.minor);
     minor.with_context(|| format!("{version:?} is not a version"))
 }
 
