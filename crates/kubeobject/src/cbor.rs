@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciborium_ll::{Decoder, Header, simple};
 use serde_json::Value;
 
 /// The "self-described CBOR" tag, which precedes the first item.
@@ -20,87 +21,53 @@ const SHOWN_IN_BASE64: u64 = 22;
 
 /// Converts a complete value to JSON. Returns `None` if any part of it is not something that Kubernetes would write.
 pub(crate) fn to_json(value: &[u8]) -> Option<Value> {
-    let mut items = Items { rest: value.strip_prefix(SELF_DESCRIBED)? };
-    let json = items.next(0)?;
-    items.rest.is_empty().then_some(json)
+    let mut rest = value.strip_prefix(SELF_DESCRIBED)?;
+    let json = item(&mut rest, 0)?;
+    rest.is_empty().then_some(json)
 }
 
-struct Items<'a> {
-    rest: &'a [u8],
-}
+/// Converts the item at the start of `rest`, and removes it from there.
+fn item(rest: &mut &[u8], depth: usize) -> Option<Value> {
+    if depth > MAX_DEPTH {
+        return None;
+    }
 
-impl<'a> Items<'a> {
-    fn next(&mut self, depth: usize) -> Option<Value> {
-        if depth > MAX_DEPTH {
-            return None;
+    Some(match header(rest)? {
+        Header::Positive(number) => number.into(),
+        Header::Negative(number) => (-1 - i64::try_from(number).ok()?).into(),
+        Header::Float(number) => float(number)?,
+        Header::Simple(simple::FALSE) => false.into(),
+        Header::Simple(simple::TRUE) => true.into(),
+        Header::Simple(simple::NULL) => Value::Null,
+        Header::Bytes(len) | Header::Text(len) => String::from_utf8_lossy(rest.split_off(..len?)?).into(),
+        Header::Array(len) => (0..len?).map(|_| item(rest, depth + 1)).collect::<Option<_>>()?,
+        Header::Map(len) => {
+            let member = |_| Some((item(rest, depth + 1)?.as_str()?.to_owned(), item(rest, depth + 1)?));
+            Value::from_iter((0..len?).map(member).collect::<Option<BTreeMap<_, _>>>()?)
         }
-        let (first, rest) = self.rest.split_first()?;
-        self.rest = rest;
-        let (major, size) = (first >> 5, first & 0x1f);
-        let argument = self.argument(size)?;
-        Some(match major {
-            0 => argument.into(),
-            1 => i64::try_from(argument).ok()?.checked_neg()?.checked_sub(1)?.into(),
-            2 | 3 => String::from_utf8_lossy(self.bytes(argument)?).into(),
-            4 => (0..argument).map(|_| self.next(depth + 1)).collect::<Option<Vec<_>>>()?.into(),
-            5 => {
-                let member = |_| Some((self.next(depth + 1)?.as_str()?.to_owned(), self.next(depth + 1)?));
-                let members: BTreeMap<_, _> = (0..argument).map(member).collect::<Option<_>>()?;
-                Value::Object(members.into_iter().collect())
-            }
-            6 if argument == SHOWN_IN_BASE64 && self.rest.first()? >> 5 == 2 => {
-                let size = self.rest[0] & 0x1f;
-                self.rest = &self.rest[1..];
-                let len = self.argument(size)?;
-                BASE64.encode(self.bytes(len)?).into()
-            }
-            6 => self.next(depth + 1)?,
-            _ => simple(size, argument)?,
-        })
-    }
-
-    /// Reads an item's argument, which is either in its first byte or in the bytes that follow.
-    fn argument(&mut self, size: u8) -> Option<u64> {
-        let len = match size {
-            0..24 => return Some(size.into()),
-            24..28 => 1 << (size - 24),
-            _ => return None,
-        };
-        Some(self.bytes(len)?.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte)))
-    }
-
-    fn bytes(&mut self, len: u64) -> Option<&'a [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(usize::try_from(len).ok()?)?;
-        self.rest = rest;
-        Some(bytes)
-    }
+        Header::Tag(SHOWN_IN_BASE64) if let Some(bytes) = byte_string(rest) => BASE64.encode(bytes).into(),
+        Header::Tag(_) => item(rest, depth + 1)?,
+        Header::Simple(_) | Header::Break => return None,
+    })
 }
 
-fn simple(size: u8, argument: u64) -> Option<Value> {
-    let number = match size {
-        20 => return Some(false.into()),
-        21 => return Some(true.into()),
-        22 => return Some(Value::Null),
-        25 => half(argument as u16),
-        26 => f32::from_bits(argument as u32).into(),
-        27 => f64::from_bits(argument),
-        _ => return None,
-    };
-    // Print whole numbers without a fraction, because JSON does not distinguish them from integers.
+fn header(rest: &mut &[u8]) -> Option<Header> {
+    Decoder::from(rest).pull().ok()
+}
+
+/// Removes the next item from `rest` only if it is a byte string.
+fn byte_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let mut content = *rest;
+    let Header::Bytes(len) = header(&mut content)? else { return None };
+    *rest = content.get(len?..)?;
+    content.get(..len?)
+}
+
+/// Prints whole numbers without a fraction, because JSON does not distinguish them from integers.
+fn float(number: f64) -> Option<Value> {
     const EXACT: f64 = (1_u64 << 53) as f64;
     let is_whole = number.fract() == 0.0 && number.abs() < EXACT;
     if is_whole { Some((number as i64).into()) } else { number.is_finite().then(|| number.into()) }
-}
-
-/// Decodes a half-precision float: a sign bit, 5 exponent bits and 10 fraction bits.
-fn half(bits: u16) -> f64 {
-    let fraction = f64::from(bits & 0x3ff);
-    let value = match (bits >> 10) & 0x1f {
-        0 => fraction * 2_f64.powi(-24),
-        0x1f => f64::NAN,
-        exponent => (1024.0 + fraction) * 2_f64.powi(i32::from(exponent) - 25),
-    };
-    if bits >> 15 == 0 { value } else { -value }
 }
 
 #[cfg(test)]
@@ -121,6 +88,13 @@ mod tests {
         assert_eq!(read(b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff"), None, "more items than bytes");
         assert_eq!(read(&[0x81; 100_000]), None, "too deep");
         assert_eq!(read(b"\x3b\xff\xff\xff\xff\xff\xff\xff\xff"), None, "out of range for i64");
+    }
+
+    #[test]
+    fn only_a_tagged_byte_string_is_shown_in_base64() {
+        let read = |items: &[u8]| to_json(&[SELF_DESCRIBED, items].concat());
+        assert_eq!(read(b"\x83\xd6\x41a\xd6\x61a\xd7\x41a"), Some(json!(["YQ==", "a", "a"])));
+        assert_eq!(read(b"\xd6\x42a"), None, "a byte is missing");
     }
 
     #[test]

@@ -3,9 +3,13 @@
 //! In protobuf, a timestamp is a message with seconds since the Unix epoch and nanoseconds. An empty message means "not
 //! set".
 
+use jiff::SignedDuration;
+use jiff::civil::date;
+
 use crate::wire::Wire;
 
-const SECONDS_A_DAY: i64 = 86_400;
+/// The period after which the Gregorian calendar repeats.
+const SECONDS_IN_400_YEARS: i64 = 146_097 * 86_400;
 /// Go's zero time, the first second of year 1, which also means "not set".
 const ZERO_TIME: i64 = -62_135_596_800;
 
@@ -28,25 +32,12 @@ fn read(message: &[u8]) -> Option<(i64, i64)> {
     (!message.is_empty() && time != (ZERO_TIME, 0)).then_some(time)
 }
 
+/// Formats any time, as Go does, although `jiff` ends with the year 9999.
 fn date_and_time(seconds: i64) -> String {
-    let (year, month, day) = date(seconds.div_euclid(SECONDS_A_DAY));
-    let second = seconds.rem_euclid(SECONDS_A_DAY);
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
-}
-
-/// Converts days since the Unix epoch to a Gregorian date. The calculation starts each year in March, so that the leap
-/// day comes last.
-fn date(day: i64) -> (i64, i64, i64) {
-    const DAYS_OF_400_YEARS: i64 = 146_097;
-    const FROM_MARCH_OF_YEAR_0: i64 = 719_468;
-    let day = day + FROM_MARCH_OF_YEAR_0;
-    let (era, day) = (day.div_euclid(DAYS_OF_400_YEARS), day.rem_euclid(DAYS_OF_400_YEARS));
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    (era * 400 + year + i64::from(month <= 2), month, day)
+    let within_period = SignedDuration::from_secs(seconds.rem_euclid(SECONDS_IN_400_YEARS));
+    let time = date(1970, 1, 1).at(0, 0, 0, 0) + within_period;
+    let year = i64::from(time.year()) + 400 * seconds.div_euclid(SECONDS_IN_400_YEARS);
+    format!("{year:04}-{}", time.strftime("%m-%dT%H:%M:%S"))
 }
 
 #[cfg(test)]
@@ -62,6 +53,7 @@ mod tests {
         check(951_868_799, "2000-02-29T23:59:59");
         check(4_107_542_400, "2100-03-01T00:00:00");
         check(1_199_149_261, "2008-01-01T01:01:01");
+        check(253_402_300_799, "9999-12-31T23:59:59");
         check(ZERO_TIME, "0001-01-01T00:00:00");
         assert!(date_and_time(i64::MAX).starts_with("292277026596-12-04"));
         assert!(date_and_time(i64::MIN).starts_with("-292277022657-01-27"));

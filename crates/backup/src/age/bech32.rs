@@ -1,68 +1,56 @@
-//! Bech32, the checksummed text encoding of keys. `age` ignores Bitcoin's length limit.
-//!
-//! **Source**: BIP 173.
+//! Bech32, the checksummed text encoding of keys.
 
-const ALPHABET: &[u8; 32] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
-const CHECKSUM_LEN: usize = 6;
+use std::ops::RangeInclusive;
 
-/// Decodes the `N` bytes that follow the lowercase `prefix`. Returns `None` if `text` is not such a key.
+use bech32::primitives::decode::CheckedHrpstring;
+use bech32::{Bech32, Checksum, Fe1024, Hrp};
+
+/// Bech32 without its limit of 1,023 characters, which `age` ignores. A post-quantum public key is longer.
+enum Unlimited {}
+
+impl Checksum for Unlimited {
+    type MidstateRepr = u32;
+    type CorrectionField = Fe1024;
+
+    const CODE_LENGTH: usize = usize::MAX;
+    const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;
+    const GENERATOR_SH: [u32; 5] = Bech32::GENERATOR_SH;
+    const TARGET_RESIDUE: u32 = Bech32::TARGET_RESIDUE;
+    const ROOT_GENERATOR: Fe1024 = Bech32::ROOT_GENERATOR;
+    const ROOT_EXPONENTS: RangeInclusive<usize> = Bech32::ROOT_EXPONENTS;
+}
+
+/// Decodes the `N` bytes that follow `prefix`, in either case. Returns `None` if `text` is not such a key.
 pub(super) fn decode<const N: usize>(prefix: &str, text: &str) -> Option<[u8; N]> {
-    let is_mixed = text.bytes().any(|byte| byte.is_ascii_uppercase())
-        && text.bytes().any(|byte| byte.is_ascii_lowercase());
-    let text = text.to_ascii_lowercase();
-    let data = text.strip_prefix(prefix)?.strip_prefix('1')?;
-    let position = |byte: u8| ALPHABET.iter().position(|known| *known == byte).map(|position| position as u8);
-    let values: Vec<u8> = data.bytes().map(position).collect::<Option<_>>()?;
-    if is_mixed || values.len() < CHECKSUM_LEN || polymod(prefix, &values) != 1 {
+    let key = CheckedHrpstring::new::<Unlimited>(text).ok()?;
+    if key.hrp() != Hrp::parse_unchecked(prefix) || key.validate_segwit_padding().is_err() {
         return None;
     }
-    let bytes = regroup(&values[..values.len() - CHECKSUM_LEN], 5, 8, false)?;
-    bytes.try_into().ok()
+    Vec::from_iter(key.byte_iter()).try_into().ok()
 }
 
 /// Encodes a key in lowercase.
 pub(super) fn encode(prefix: &str, bytes: &[u8]) -> String {
-    let mut values = regroup(bytes, 8, 5, true).unwrap_or_default();
-    let mut checked = values.clone();
-    checked.extend([0; CHECKSUM_LEN]);
-    let checksum = polymod(prefix, &checked) ^ 1;
-    values.extend((0..CHECKSUM_LEN).map(|position| (checksum >> (5 * (5 - position)) & 31) as u8));
-    let data: String = values.iter().map(|value| char::from(ALPHABET[usize::from(*value)])).collect();
-    format!("{prefix}1{data}")
+    bech32::encode::<Unlimited>(Hrp::parse_unchecked(prefix), bytes).expect("the length has no limit")
 }
 
-fn polymod(prefix: &str, values: &[u8]) -> u32 {
-    const GENERATOR: [u32; 5] = [0x3b6a_57b2, 0x2650_8e6d, 0x1ea1_19fa, 0x3d42_33dd, 0x2a14_62b3];
-    let high = prefix.bytes().map(|byte| byte >> 5);
-    let low = prefix.bytes().map(|byte| byte & 31);
-    let all = high.chain([0]).chain(low).chain(values.iter().copied());
-    all.fold(1, |checksum, value| {
-        let top = checksum >> 25;
-        let next = (checksum & 0x01ff_ffff) << 5 ^ u32::from(value);
-        GENERATOR
-            .iter()
-            .enumerate()
-            .fold(next, |next, (bit, part)| if top >> bit & 1 == 1 { next ^ part } else { next })
-    })
-}
+#[cfg(test)]
+mod tests {
+    use bech32::{Bech32m, Fe32, Fe32IterExt as _};
 
-/// Regroups `from`-bit values into `to`-bit values. Without padding, the leftover bits must be zero and fewer than
-/// `from`.
-fn regroup(values: &[u8], from: u32, to: u32, pad: bool) -> Option<Vec<u8>> {
-    let (mut bits, mut count, mut out) = (0_u32, 0, Vec::new());
-    for value in values {
-        bits = bits << from | u32::from(*value);
-        count += from;
-        while count >= to {
-            count -= to;
-            out.push((bits >> count & ((1 << to) - 1)) as u8);
-        }
-        bits &= (1 << count) - 1;
+    use super::*;
+
+    #[test]
+    fn a_key_has_one_encoding_in_each_case() {
+        let long = encode("age1pq", &[7; 1216]);
+        assert_eq!(decode("age1pq", &long), Some([7; 1216]));
+        assert_eq!(decode("age1pq", &long.to_uppercase()), Some([7; 1216]));
+        assert_eq!(decode::<1216>("age1pq", &long.replacen('a', "A", 1)), None);
+        assert_eq!(decode::<1216>("age", &long), None);
+
+        let prefix = Hrp::parse_unchecked("age");
+        let padded = [Fe32::Q, Fe32::P].into_iter().with_checksum::<Bech32>(&prefix).chars();
+        assert_eq!(decode::<1>("age", &String::from_iter(padded)), None, "the padding is not zero");
+        assert_eq!(decode::<1>("age", &bech32::encode::<Bech32m>(prefix, &[0]).unwrap()), None);
     }
-    if pad && count > 0 {
-        out.push((bits << (to - count)) as u8);
-    } else if !pad && (count >= from || bits != 0) {
-        return None;
-    }
-    Some(out)
 }
