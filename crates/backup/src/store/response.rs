@@ -76,7 +76,7 @@ fn judge_listing(uri: &Uri, body: &str) -> Verdict {
     let is_truncated = xml::element(body, "IsTruncated").is_some_and(|text| text.trim() == "true");
     let has_token = xml::element(body, "NextContinuationToken").is_some_and(|token| !token.is_empty());
 
-    let reason = match xml::root(body) {
+    let reason = match xml::root(body).as_deref() {
         Some("Error") => format!("the object storage responded with an error{}", server_message(body)),
         Some("ListAllMyBucketsResult") => {
             "the object storage responded with its list of buckets; remove force-path-style=false from the URL".to_owned()

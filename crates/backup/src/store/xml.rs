@@ -1,61 +1,42 @@
-//! Minimal XML parsing for what `object_store` does not handle: error documents, and the root and the keys of a
-//! listing.
+//! Reads the XML that `object_store` does not handle: error documents, and the root and the keys of a listing.
+//!
+//! Elements are found by a text search, because an error document arrives inside the text of another error.
 
 use object_store::path::Path;
+use quick_xml::Reader;
+use quick_xml::escape::unescape;
+use quick_xml::events::Event;
 
 /// The root element of Azure's listings.
 pub(super) const AZURE_LISTING: &str = "EnumerationResults";
 
 /// Returns the name of the root element, unless the text is no XML document or ends before that element does.
-pub(super) fn root(document: &str) -> Option<&str> {
-    let mut text = document.trim_start_matches('\u{feff}').trim();
-    for (start, end) in [("<?", "?>"), ("<!--", "-->")] {
-        while let Some(rest) = text.strip_prefix(start) {
-            text = rest.split_once(end)?.1.trim_start();
+pub(super) fn root(document: &str) -> Option<String> {
+    let mut reader = Reader::from_str(document);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Empty(tag) => return Some(tag.name().0.to_owned()),
+            Event::Start(tag) => return reader.read_to_end(tag.name()).ok().map(|_| tag.name().0.to_owned()),
+            Event::Decl(_) | Event::PI(_) | Event::Comment(_) => {}
+            Event::Text(text) if text.trim().is_empty() => {}
+            _ => return None,
         }
     }
-
-    let (tag, content) = text.strip_prefix('<')?.split_once('>')?;
-    let name = tag.split(|c: char| c == '/' || c.is_whitespace()).next()?;
-    let is_closed = tag.ends_with('/') || content.contains(&format!("</{name}>"));
-    is_closed.then_some(name)
 }
 
-/// The text of the first element with this name.
+/// The text of the first element with this name. An invalid entity stays as it is.
 pub(super) fn element(document: &str, name: &str) -> Option<String> {
-    let text = document.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0;
-    Some(unescape(text))
+    let pieces = escaped_text(document, name)?.split_inclusive(';');
+    Some(pieces.map(|piece| unescape(piece).unwrap_or(piece.into())).collect())
 }
 
-fn unescape(text: &str) -> String {
-    let mut pieces = text.split('&');
-    let mut plain = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        match piece.split_once(';').and_then(|(name, rest)| Some((entity(name)?, rest))) {
-            Some((character, rest)) => plain.extend([character].into_iter().chain(rest.chars())),
-            None => plain.extend(["&", piece]),
-        }
-    }
-    plain
-}
-
-fn entity(name: &str) -> Option<char> {
-    match name {
-        "amp" => Some('&'),
-        "lt" => Some('<'),
-        "gt" => Some('>'),
-        "quot" => Some('"'),
-        "apos" => Some('\''),
-        _ => char::from_u32(match name.strip_prefix("#x") {
-            Some(digits) => u32::from_str_radix(digits, 16).ok()?,
-            None => name.strip_prefix('#')?.parse().ok()?,
-        }),
-    }
+fn escaped_text<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    Some(document.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
 }
 
 /// Returns the start tag and the end tag of an object in this listing, and the element that holds its key.
 fn object_elements(listing: &str) -> (&'static str, &'static str, &'static str) {
-    match root(listing) {
+    match root(listing).as_deref() {
         Some(AZURE_LISTING) => ("<Blob>", "</Blob>", "Name"),
         _ => ("<Contents>", "</Contents>", "Key"),
     }
@@ -71,12 +52,13 @@ pub(super) fn keys(listing: &str) -> impl Iterator<Item = String> {
 /// key would make `object_store` fail the whole listing. The archive's own objects never have such keys.
 pub(super) fn without_invalid_keys(listing: &str) -> String {
     let (start, end, key) = object_elements(listing);
-    let is_valid = |key: String| Path::parse(&key).is_ok_and(|path| path.as_ref() == key);
+    let is_valid =
+        |key| unescape(key).is_ok_and(|key| Path::parse(&key).is_ok_and(|path| path.as_ref() == key));
     let mut pieces = listing.split(start);
     let mut kept = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         match piece.split_once(end) {
-            Some((object, rest)) if element(object, key).is_some_and(|key| !is_valid(key)) => {
+            Some((object, rest)) if escaped_text(object, key).is_some_and(|key| !is_valid(key)) => {
                 kept.push_str(rest)
             }
             _ => kept.extend([start, piece]),
@@ -106,7 +88,7 @@ mod tests {
                 keys.iter().map(|key| format!("<Contents><Key>{key}</Key></Contents>")).collect();
             format!("<ListBucketResult>{objects}<Next>t</Next></ListBucketResult>")
         };
-        let all = s3(&["a//b", "it&#39;s/1", "a/./b", "a/", "a&#xA;b", "a/b", "/a"]);
+        let all = s3(&["a//b", "it&#39;s/1", "a/./b", "a/", "a&#xA;b", "a&#x0;b", "a/b", "/a"]);
         assert_eq!(without_invalid_keys(&all), s3(&["it&#39;s/1", "a/b"]));
         let azure = "<EnumerationResults><Blobs><Blob><Name>a//b</Name></Blob></Blobs></EnumerationResults>";
         assert_eq!(without_invalid_keys(azure), "<EnumerationResults><Blobs></Blobs></EnumerationResults>");

@@ -1,4 +1,7 @@
 //! A profile from `~/.aws/config` and `~/.aws/credentials`.
+//!
+//! `rust-ini` 0.21 would lose credentials in files that the AWS tools accept. It takes an indented comment for the
+//! start of the next key, so that this key, or the next section's header, disappears.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -138,6 +141,13 @@ mod tests {
         assert_eq!(entries("default"), ["region=a"]);
         assert_eq!(entries("prod"), ["aws_access_key_id=k", "s3=", "secret=a#b="]);
         assert!(entries("other").is_empty());
+    }
+
+    #[test]
+    fn an_indented_comment_hides_neither_a_key_nor_a_section() {
+        let text = "[a]\nid = 1\n  # old\nsecret = 2\n  ; next\n[b]\nid = 3\nsecret = 4\n";
+        assert_eq!(Vec::from_iter(section(text, "a").into_values()), ["1", "2"]);
+        assert_eq!(Vec::from_iter(section(text, "b").into_values()), ["3", "4"]);
     }
 
     proptest! {
