@@ -1,7 +1,8 @@
 //! Progress bars for long operations. A bar is one line on stderr that is redrawn in place, and appears only on a
 //! terminal.
 //!
-//! No library is used, because the tools need only one bar at a time, in one style.
+//! `indicatif` 0.18 has no initial delay and cannot erase a bar without its handle, so it would save no code. It also
+//! shows no progress where `TERM` is unset.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,6 @@
 //! A delay or a timeout that doubles with each failure.
+//!
+//! `backon` can neither reset a backoff nor show its current value, and a wrapper that adds both is no shorter.
 
 use std::time::Duration;
 

@@ -44,6 +44,7 @@ use self::batched::BatchedWrites;
 use self::health::Health;
 use self::identity::OwnCluster;
 pub(crate) use self::identity::is_other_cluster;
+use crate::backoff::Backoff;
 use crate::client::PeerUrlHook;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::NOT_SENT;
@@ -383,7 +384,7 @@ struct SlotTask {
 
 impl SlotTask {
     async fn run(self) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let failure = match connect(&self.slot.endpoint, &self.dial).await {
                 Ok((connection, driver)) => {
@@ -393,7 +394,7 @@ impl SlotTask {
 
                     // Load balancers retire a working connection after a number of requests.
                     if has_responded || start.elapsed() >= MAX_BACKOFF {
-                        backoff = MIN_BACKOFF;
+                        backoff.reset();
                         continue;
                     }
                     "error reading from server: EOF".to_owned()
@@ -405,8 +406,7 @@ impl SlotTask {
                 tracing::warn!(endpoint = self.slot.endpoint.authority, error = failure, "cannot connect");
                 self.changing.send_replace(());
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            tokio::time::sleep(backoff.step()).await;
         }
     }
 

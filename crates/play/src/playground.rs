@@ -632,17 +632,8 @@ fn own_dir(dir: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn temporary_dir() -> anyhow::Result<PathBuf> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    let parent = std::env::temp_dir();
-    for attempt in 0..100 {
-        let dir = parent.join(format!("{}{}-{attempt}", crate::DIR_PREFIX, std::process::id()));
-        match std::fs::DirBuilder::new().mode(0o700).create(&dir) {
-            Ok(()) => return Ok(dir),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error).with_context(|| dir.display().to_string()),
-        }
-    }
-    bail!("cannot create a directory in {}: remove the leftover etcd-play-* directories", parent.display())
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    Ok(tempfile::Builder::new().prefix(crate::DIR_PREFIX).permissions(private).tempdir()?.keep())
 }
 
 #[cfg(test)]

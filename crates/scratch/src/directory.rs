@@ -1,13 +1,12 @@
 //! A temporary directory for whole databases, which may hold secrets.
 
 use std::fs::DirBuilder;
-use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use env::real::{OsRandom, RealDisk};
-use env::{Disk, File, LockKind, OpenMode, Random as _};
+use env::real::RealDisk;
+use env::{Disk, File, LockKind, OpenMode};
 
 use crate::{Error, refused};
 
@@ -64,16 +63,11 @@ impl Scratch {
         let parent = if parent.as_os_str().is_empty() { std::env::temp_dir() } else { parent.to_owned() };
         disk.create_dir_all(&parent, 0o700).map_err(refused("mkdir", &parent))?;
         remove_abandoned(&*disk, &parent, prefix);
-        let dir = loop {
-            // The name is random, because process IDs repeat across containers.
-            let dir = parent.join(format!("{prefix}{:016x}", OsRandom.next_u64()));
-            match DirBuilder::new().mode(0o700).create(&dir) {
-                // Never reuse an existing directory, because another user may own it and could then read the restored
-                // data.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                made => break made.map(|()| dir.clone()).map_err(refused("mkdir", &dir))?,
-            }
-        };
+
+        // Never reuse an existing directory, because another user may own it and could then read the restored data.
+        let create = |dir: &Path| DirBuilder::new().mode(0o700).create(dir);
+        let made = tempfile::Builder::new().prefix(prefix).disable_cleanup(true).make_in(&parent, create);
+        let dir = made.map_err(refused("mkdir in", &parent))?.path().to_owned();
 
         // Lock the file before it gets its name. Another command would otherwise take the directory for abandoned.
         let path = dir.join("new.lock");

@@ -10,6 +10,7 @@
 //!
 //! Otherwise the operation is repeated, and finally fails like any other outage. A directory needs no confirmation.
 
+use backon::Retryable as _;
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -28,14 +29,8 @@ impl Store {
         &self,
         attempt: impl Fn() -> F,
     ) -> Result<T, StoreError> {
-        let mut pauses = self.retries.pauses();
-        loop {
-            let error = match attempt().await {
-                Err(error) if matches!(*error.cause, Cause::Contradicted(_)) => error,
-                result => return result,
-            };
-            tokio::time::sleep(pauses.next().ok_or(error)?).await;
-        }
+        let is_contradicted = |error: &StoreError| matches!(*error.cause, Cause::Contradicted(_));
+        attempt.retry(self.retries.pauses()).sleep(tokio::time::sleep).when(is_contradicted).await
     }
 
     /// Returns the error for a failed read or deletion. It says that the object is missing only if that is confirmed.

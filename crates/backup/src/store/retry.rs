@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use backon::{Backoff, BackoffBuilder as _, ExponentialBuilder};
 use http::StatusCode;
 use object_store::client::HttpErrorKind;
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
@@ -50,30 +51,15 @@ impl Retries {
     }
 
     /// Returns the pauses between the attempts of an operation that begins now, and that `object_store` cannot retry.
-    pub(super) fn pauses(self) -> Pauses {
-        let config = self.config();
-        Pauses { deadline: Instant::now() + config.retry_timeout, remaining: config }
-    }
-}
-
-pub(super) struct Pauses {
-    remaining: RetryConfig,
-    deadline: Instant,
-}
-
-impl Iterator for Pauses {
-    type Item = Duration;
-
-    fn next(&mut self) -> Option<Duration> {
-        if Instant::now() > self.deadline {
-            return None;
-        }
-        self.remaining.max_retries = self.remaining.max_retries.checked_sub(1)?;
-
-        let backoff = &mut self.remaining.backoff;
-        let pause = backoff.init_backoff;
-        backoff.init_backoff = pause.mul_f64(backoff.base).min(backoff.max_backoff);
-        Some(pause)
+    pub(super) fn pauses(self) -> impl Backoff {
+        let RetryConfig { backoff, max_retries, retry_timeout } = self.config();
+        let deadline = Instant::now() + retry_timeout;
+        let pauses = ExponentialBuilder::new()
+            .with_min_delay(backoff.init_backoff)
+            .with_max_delay(backoff.max_backoff)
+            .with_factor(backoff.base as f32)
+            .with_max_times(max_retries);
+        pauses.build().take_while(move |_| Instant::now() <= deadline)
     }
 }
 
