@@ -21,7 +21,7 @@ mod compressed;
 mod failure;
 mod files;
 pub mod flushing_writer;
-mod json;
+pub mod json;
 mod log;
 pub mod offline;
 pub mod output;

@@ -1,4 +1,6 @@
 //! Writes JSON like Go's `encoding/json`: without whitespace, and with the fields in the order in which they are added.
+//!
+//! Use it only for JSON that etcd defines. retcd's own reports use `serde_json`.
 
 use std::fmt::{Display, Write as _};
 

@@ -2,7 +2,7 @@
 
 use cli::progress::Watched;
 use client::proto::retcdpb as pb;
-use gotext::json_writer::Object;
+use serde_json::json;
 
 use crate::failure::{BAD_FEATURE, Failure};
 use crate::print::{Format, say};
@@ -20,7 +20,7 @@ pub async fn now(session: &mut Session) -> Result<(), Failure> {
 
     let pb::BackupNowResponse { object, revision } = made;
     say(match is_json {
-        true => Object::new().text("object", &object).raw("revision", revision).end(),
+        true => json!({"object": object, "revision": revision}).to_string(),
         false => format!("Full backup stored as {object}"),
     });
     Ok(())
@@ -40,7 +40,7 @@ pub async fn mark(session: &mut Session) -> Result<(), Failure> {
     drop(progress);
 
     say(match is_json {
-        true => Object::new().text("name", &name).raw("revision", revision).end(),
+        true => json!({"name": name, "revision": revision}).to_string(),
         false => format!("Mark {name} is revision {revision}"),
     });
     Ok(())

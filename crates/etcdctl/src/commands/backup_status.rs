@@ -6,9 +6,8 @@ use cli::print::table;
 use cli::text::printable;
 use cli::text::printable_json;
 use client::proto::retcdpb::{BackupStatusRequest, BackupStatusResponse};
-use gotext::json_string;
-use gotext::json_writer::{Object, array};
 use jiff::Timestamp;
+use serde_json::{Value, json};
 
 use super::backup::is_json;
 use super::endpoint::{ask_each, endpoints};
@@ -42,7 +41,7 @@ pub async fn status(session: &mut Session) -> Result<(), Failure> {
     let failed = failed.into_iter().map(|(endpoint, error)| Report::failed(endpoint, &error));
     let reports: Vec<_> = answered.chain(failed).collect();
     if is_json {
-        say(printable_json(array(reports.iter().map(Report::json))));
+        say(printable_json(Value::from_iter(reports.iter().map(Report::json)).to_string()));
         for report in reports.iter().filter(|report| !report.has_answered) {
             eprintln!("{}: {}", report.endpoint, explain(&report.status.errors.join("; ")));
         }
@@ -120,23 +119,23 @@ impl Report {
         ]
     }
 
-    fn json(&self) -> String {
+    fn json(&self) -> Value {
         let status = &self.status;
-        Object::new()
-            .text("endpoint", &self.endpoint)
-            .text("url", &status.url)
-            .raw("line", status.line)
-            .text("shipper", format!("{:x}", status.shipper))
-            .text("shipperName", &status.shipper_name)
-            .raw("storedIndex", status.stored_index)
-            .text("storedUntil", time(status.stored_until))
-            .text("lastFull", time(status.last_full))
-            .text("windowStart", time(status.window_start))
-            .raw("errors", array(status.errors.iter().map(json_string)))
-            .raw("healthy", self.is_healthy())
-            .raw("writeRequestsPerHour", status.write_requests_per_hour)
-            .raw("readRequestsPerHour", status.read_requests_per_hour)
-            .end()
+        json!({
+            "endpoint": self.endpoint,
+            "url": status.url,
+            "line": status.line,
+            "shipper": format!("{:x}", status.shipper),
+            "shipperName": status.shipper_name,
+            "storedIndex": status.stored_index,
+            "storedUntil": time(status.stored_until),
+            "lastFull": time(status.last_full),
+            "windowStart": time(status.window_start),
+            "errors": status.errors,
+            "healthy": self.is_healthy(),
+            "writeRequestsPerHour": status.write_requests_per_hour,
+            "readRequestsPerHour": status.read_requests_per_hour,
+        })
     }
 }
 
@@ -226,7 +225,7 @@ mod tests {
                 "Backup status is unknown:\n  b: cannot get the backup status: timeout".to_owned(),
             ),
         ] {
-            assert!(other.json().contains("\"healthy\":false"));
+            assert!(other.json().to_string().contains("\"healthy\":false"));
             assert_eq!(verdict(&[good(), other]), expected);
         }
     }
@@ -256,7 +255,7 @@ mod tests {
     #[test]
     fn json_keeps_its_keys() {
         assert_eq!(
-            report("a", 2000, 0, &[]).json(),
+            report("a", 2000, 0, &[]).json().to_string(),
             "{\"endpoint\":\"a\",\"url\":\"s3://b\",\"line\":0,\"shipper\":\"0\",\"shipperName\":\"\",\"storedIndex\":0,\
              \"storedUntil\":\"\",\"lastFull\":\"1970-01-01T00:00:02Z\",\"windowStart\":\"1970-01-01T00:00:01Z\",\"errors\":[],\
              \"healthy\":true,\"writeRequestsPerHour\":3600,\"readRequestsPerHour\":0}"

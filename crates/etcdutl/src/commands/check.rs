@@ -23,10 +23,10 @@ use backend::{Backend, BucketId, View, schema};
 use bytes::Bytes;
 use cli::text::{printable, printable_json};
 use env::{DirEntry, Disk, OpenMode};
-use gotext::json_writer::{Object, array};
 use gotext::{counted, size};
 use membership::{Cluster, EntryError};
 use mvcc::Store;
+use serde_json::{Value, json};
 use types::{
     ClusterId, CompatVersion, Entry, EntryKind, LeaseId, LogPosition, MemberId, Revision, Snapshot, Version,
 };
@@ -143,19 +143,11 @@ impl Report {
     }
 
     fn to_json(&self) -> String {
-        let finding = |finding: &Finding| {
-            Object::new()
-                .text("part", finding.part)
-                .text("weight", finding.severity.name().to_lowercase())
-                .text("text", &finding.text)
-                .end()
-        };
-        Object::new()
-            .raw("sound", self.verdict() != Severity::Fault)
-            .raw("findings", array(self.findings.iter().map(finding)))
-            .text("verdict", self.verdict_text())
-            .end()
-            + "\n"
+        let findings = Value::from_iter(self.findings.iter().map(|finding| {
+            json!({"part": finding.part, "weight": finding.severity.name().to_lowercase(), "text": finding.text})
+        }));
+        let is_sound = self.verdict() != Severity::Fault;
+        json!({"sound": is_sound, "findings": findings, "verdict": self.verdict_text()}).to_string() + "\n"
     }
 }
 

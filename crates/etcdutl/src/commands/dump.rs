@@ -8,14 +8,16 @@
 //! intact.
 
 use std::io::{BufWriter, Write as _};
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use backend::{BucketId, schema};
 use cli::text::printable_json;
 use env::Disk;
-use gotext::json_writer::{Object, array};
+use membership::{ConfChange, Member};
 use prost::Message as _;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
+use serde_json::{Value, json};
 use types::{ConfState, Entry, EntryKind, RecordKey};
 use wal::format::{Record, RecordKind, Scan, ScanError};
 
@@ -23,7 +25,7 @@ use super::Invocation;
 use crate::compressed::Decompressed;
 use crate::failure::Failure;
 use crate::files::{self, refused};
-use crate::json::BytesFields as _;
+use crate::json::{Fields as _, without_nulls};
 use crate::print::exit_on_output_error;
 
 /// Receives the output lines. It fails if they can no longer be written.
@@ -67,97 +69,97 @@ fn dump_db(tx: &bolt::ReadTx, sink: Sink<'_>) -> Result<(), Failure> {
         let known = BucketId::ALL.into_iter().find(|id| id.name() == name);
         for item in bucket.iter() {
             let (key, value) = item?;
-            let line = Object::new().bytes("bucket", name);
+            let line = json!({}).bytes("bucket", name);
             let line = match value.data() {
                 Some(value) => item_line(line, known, key, value),
                 None => line.bytes("nested_bucket", key),
             };
-            sink(line.end())?;
+            sink(line.to_string())?;
         }
     }
     Ok(())
 }
 
 /// Decodes a record according to its bucket. For an unknown bucket, the raw key and value are printed.
-fn item_line(line: Object, bucket: Option<BucketId>, key: &[u8], value: &[u8]) -> Object {
-    let plain = |line: Object| line.bytes("key", key).bytes("value", value);
+fn item_line(line: Value, bucket: Option<BucketId>, key: &[u8], value: &[u8]) -> Value {
+    let plain = |line: Value| line.bytes("key", key).bytes("value", value);
     match bucket {
         Some(BucketId::Key) => record_line(line, key, value),
         Some(BucketId::Meta) => meta_line(line, key, value),
         Some(BucketId::Lease) => match lease::decode_record(key, value) {
-            Ok(record) => line
-                .text("lease", format!("{:016x}", record.id.0))
-                .raw("ttl", record.ttl_seconds)
-                .number("remaining_ttl", record.remaining_ttl_seconds),
+            Ok(record) => line.and(json!({
+                "lease": format!("{:016x}", record.id.0),
+                "ttl": record.ttl_seconds,
+                "remaining_ttl": NonZero::new(record.remaining_ttl_seconds),
+            })),
             Err(_) => plain(line),
         },
         Some(BucketId::Alarm) => match schema::parse_alarm_key(key) {
-            Some((member, kind)) => line.text("member", member.to_string()).raw("alarm", kind),
+            Some((member, kind)) => line.and(json!({"member": member.to_string(), "alarm": kind})),
             None => plain(line),
         },
-        Some(BucketId::Members) => match membership::Member::from_json(value) {
-            Ok(member) => line.bytes("key", key).raw("member", member.to_json()),
+        Some(BucketId::Members) => match Member::from_json(value) {
+            Ok(member) => line.bytes("key", key).and(json!({"member": member_body(&member)})),
             Err(_) => plain(line),
         },
         Some(BucketId::Auth) => match (key, value) {
-            (schema::AUTH_ENABLED, _) => line.bytes("key", key).raw("value", value == [1]),
+            (schema::AUTH_ENABLED, _) => line.bytes("key", key).and(json!({"value": value == [1]})),
             (schema::AUTH_REVISION, _) => number_line(line, key, value),
             _ => plain(line),
         },
         Some(BucketId::AuthUsers) => match auth::decode_user_message(value) {
-            Ok(user) => line
-                .bytes("user", &user.name)
-                .flag("has_password", !user.password.is_empty())
-                .flag("no_password", user.options.is_some_and(|options| options.no_password))
-                .raw(
-                    "roles",
-                    array(user.roles.iter().map(|role| gotext::json_string(String::from_utf8_lossy(role)))),
-                ),
+            Ok(user) => line.bytes("user", &user.name).and(json!({
+                "has_password": (!user.password.is_empty()).then_some(true),
+                "no_password": user.options.is_some_and(|options| options.no_password).then_some(true),
+                "roles": Value::from_iter(user.roles.iter().map(|role| String::from_utf8_lossy(role))),
+            })),
             Err(_) => line.bytes("user", key),
         },
         Some(BucketId::AuthRoles) => match proto::authpb::Role::decode(value) {
             Ok(role) => line
                 .bytes("role", &role.name)
-                .raw("permissions", array(role.key_permission.iter().map(permission))),
+                .and(json!({"permissions": Value::from_iter(role.key_permission.iter().map(permission))})),
             Err(_) => plain(line),
         },
         _ => plain(line),
     }
 }
 
-fn permission(permission: &proto::authpb::Permission) -> String {
-    use proto::authpb::permission::Type;
-    let kind = Type::try_from(permission.perm_type).map_or("unknown", |kind| kind.as_str_name());
-    Object::new()
-        .text("type", kind)
-        .bytes("key", &permission.key)
-        .bytes_if_any("range_end", &permission.range_end)
-        .end()
+fn member_body(member: &Member) -> Value {
+    serde_json::from_str(&member.to_json()).expect("a member is stored as JSON")
 }
 
-fn record_line(line: Object, key: &[u8], value: &[u8]) -> Object {
+fn permission(permission: &proto::authpb::Permission) -> Value {
+    use proto::authpb::permission::Type;
+    let kind = Type::try_from(permission.perm_type).map_or("unknown", |kind| kind.as_str_name());
+    json!({"type": kind}).and(range_body(&permission.key, &permission.range_end))
+}
+
+fn record_line(line: Value, key: &[u8], value: &[u8]) -> Value {
     let (Ok(record), Ok(fields)) = (RecordKey::decode(key), mvcc::record::parse(value)) else {
         return line.bytes("key", key).bytes("value", value);
     };
-    let line = line.raw("main", record.revision.main).raw("sub", record.revision.sub);
+    let line = line.and(json!({"main": record.revision.main, "sub": record.revision.sub}));
     match record.tombstone {
-        true => line.flag("tombstone", true).bytes("key", fields.key),
+        true => line.and(json!({"tombstone": true})).bytes("key", fields.key),
         false => line
             .bytes("key", fields.key)
-            .number("create_revision", fields.create_revision)
-            .number("mod_revision", fields.mod_revision)
-            .number("version", fields.version)
+            .and(json!({
+                "create_revision": NonZero::new(fields.create_revision),
+                "mod_revision": NonZero::new(fields.mod_revision),
+                "version": NonZero::new(fields.version),
+            }))
             .bytes("value", fields.value)
-            .number("lease", fields.lease),
+            .and(json!({"lease": NonZero::new(fields.lease)})),
     }
 }
 
-fn meta_line(line: Object, key: &[u8], value: &[u8]) -> Object {
+fn meta_line(line: Value, key: &[u8], value: &[u8]) -> Value {
     match key {
         schema::CONSISTENT_INDEX | schema::TERM => number_line(line, key, value),
         schema::SCHEDULED_COMPACT_REVISION | schema::FINISHED_COMPACT_REVISION => {
             match RecordKey::decode(value) {
-                Ok(record) => line.bytes("key", key).raw("value", record.revision.main),
+                Ok(record) => line.bytes("key", key).and(json!({"value": record.revision.main})),
                 Err(_) => line.bytes("key", key).bytes("value", value),
             }
         }
@@ -165,9 +167,9 @@ fn meta_line(line: Object, key: &[u8], value: &[u8]) -> Object {
     }
 }
 
-fn number_line(line: Object, key: &[u8], value: &[u8]) -> Object {
+fn number_line(line: Value, key: &[u8], value: &[u8]) -> Value {
     match <[u8; 8]>::try_from(value) {
-        Ok(number) => line.bytes("key", key).raw("value", u64::from_be_bytes(number)),
+        Ok(number) => line.bytes("key", key).and(json!({"value": u64::from_be_bytes(number)})),
         Err(_) => line.bytes("key", key).bytes("value", value),
     }
 }
@@ -181,7 +183,7 @@ fn dump_wal(disk: &dyn Disk, dir: &Path, sink: Sink<'_>) -> Result<(), Failure> 
     for (number, name) in names.iter().enumerate() {
         let path = dir.join(name.file_name());
         let file = wal::open_segment(disk, &path).map_err(refused("open", &path))?;
-        sink(Object::new().text("segment", name.file_name()).end())?;
+        sink(json!({"segment": name.file_name()}).to_string())?;
         let mut scan = Scan::new(&*file, crc).map_err(refused("read", &path))?;
         loop {
             let offset = scan.offset();
@@ -189,7 +191,7 @@ fn dump_wal(disk: &dyn Disk, dir: &Path, sink: Sink<'_>) -> Result<(), Failure> 
                 Ok(Some(record)) => sink(log_line(offset, record))?,
                 Ok(None) => break,
                 Err(ScanError::Torn) if number + 1 == names.len() => {
-                    sink(Object::new().raw("offset", offset).flag("torn", true).end())?;
+                    sink(json!({"offset": offset, "torn": true}).to_string())?;
                     break;
                 }
                 Err(error) => {
@@ -207,99 +209,79 @@ fn dump_wal(disk: &dyn Disk, dir: &Path, sink: Sink<'_>) -> Result<(), Failure> 
 }
 
 fn log_line(offset: u64, record: Record<'_>) -> String {
-    let line = Object::new().raw("offset", offset);
-    let unreadable =
-        |line: Object, what: &str| line.text("record", what).bytes("undecoded", record.data).end();
-    match record.kind {
-        RecordKind::Crc => line.text("record", "crc").raw("crc", record.crc).end(),
+    let line = |kind: &str| json!({"offset": offset, "record": kind});
+    let unreadable = |kind: &str| line(kind).bytes("undecoded", record.data);
+    let line = match record.kind {
+        RecordKind::Crc => line("crc").and(json!({"crc": record.crc})),
         RecordKind::Metadata => match wal::format::decode_metadata(record.data) {
-            Ok(metadata) => line
-                .text("record", "metadata")
-                .text("member", metadata.member.to_string())
-                .text("cluster", metadata.cluster.to_string())
-                .end(),
-            Err(_) => unreadable(line, "metadata"),
+            Ok(metadata) => line("metadata")
+                .and(json!({"member": metadata.member.to_string(), "cluster": metadata.cluster.to_string()})),
+            Err(_) => unreadable("metadata"),
         },
         RecordKind::State => match wal::format::decode_hard_state(record.data) {
-            Ok(state) => line
-                .text("record", "state")
-                .raw("term", state.term)
-                .text("vote", format!("{:x}", state.vote))
-                .raw("commit", state.commit)
-                .end(),
-            Err(_) => unreadable(line, "state"),
+            Ok(state) => line("state").and(
+                json!({"term": state.term, "vote": format!("{:x}", state.vote), "commit": state.commit}),
+            ),
+            Err(_) => unreadable("state"),
         },
         RecordKind::Snapshot => match wal::format::decode_wal_snapshot(record.data) {
-            Ok(snapshot) => {
-                let line = line
-                    .text("record", "snapshot")
-                    .raw("index", snapshot.position.index)
-                    .raw("term", snapshot.position.term);
-                match snapshot.conf_state {
-                    Some(state) => line.raw("conf_state", conf_state(&state)).end(),
-                    None => line.end(),
-                }
-            }
-            Err(_) => unreadable(line, "snapshot"),
+            Ok(snapshot) => line("snapshot").and(json!({
+                "index": snapshot.position.index,
+                "term": snapshot.position.term,
+                "conf_state": snapshot.conf_state.as_ref().map(conf_state),
+            })),
+            Err(_) => unreadable("snapshot"),
         },
         RecordKind::Entry => match wal::format::decode_entry(record.data) {
-            Ok(entry) => entry_line(line, &entry),
-            Err(_) => unreadable(line, "entry"),
+            Ok(entry) => return entry_line(line("entry"), &entry),
+            Err(_) => unreadable("entry"),
         },
-    }
+    };
+    line.to_string()
 }
 
-fn conf_state(state: &ConfState) -> String {
-    let ids = |ids: &[u64]| array(ids.iter().map(|id| format!("\"{id:x}\"")));
-    Object::new().raw("voters", ids(&state.voters)).raw("learners", ids(&state.learners)).end()
+fn conf_state(state: &ConfState) -> Value {
+    let ids = |ids: &[u64]| Value::from_iter(ids.iter().map(|id| format!("{id:x}")));
+    json!({"voters": ids(&state.voters), "learners": ids(&state.learners)})
 }
 
-fn entry_line(line: Object, entry: &Entry) -> String {
-    let line = line.text("record", "entry").raw("index", entry.index).raw("term", entry.term);
+fn entry_line(line: Value, entry: &Entry) -> String {
+    let line = |kind: &str| line.and(json!({"index": entry.index, "term": entry.term, "kind": kind}));
     match entry.kind {
+        // Only this closure has enough stack to print and drop deeply nested transactions.
         EntryKind::Normal => membership::with_request(&entry.data, |decoded| match decoded {
-            Ok(None) => line.text("kind", "empty").end(),
+            Ok(None) => line("empty").to_string(),
             Ok(Some(request)) => {
-                let (name, body) = request_body(&request);
                 let id = request.header.as_ref().map_or(request.id, |header| header.id);
                 let user = request.header.as_ref().map(|header| header.username.clone()).unwrap_or_default();
-                line.text("kind", "request")
-                    .text("request_id", format!("{id:x}"))
+                line("request")
+                    .and(json!({"request_id": format!("{id:x}")}))
                     .bytes_if_any("user", &user)
-                    .raw(name, body)
-                    .end()
+                    .and(Value::from_iter([request_body(&request)]))
+                    .to_string()
             }
-            Err(_) => line.text("kind", "request").bytes("undecoded", &entry.data).end(),
+            Err(_) => line("request").bytes("undecoded", &entry.data).to_string(),
         }),
-        EntryKind::ConfChange => {
-            let line = line.text("kind", "conf_change");
-            match proto::raftpb::ConfChange::decode(&entry.data[..]) {
-                Ok(change) => conf_change(line, &change).end(),
-                Err(_) => line.bytes("undecoded", &entry.data).end(),
-            }
-        }
-        EntryKind::ConfChangeV2 => line.text("kind", "conf_change_v2").bytes("undecoded", &entry.data).end(),
+        EntryKind::ConfChange => match proto::raftpb::ConfChange::decode(&entry.data[..]) {
+            Ok(change) => line("conf_change").and(conf_change(&change)).to_string(),
+            Err(_) => line("conf_change").bytes("undecoded", &entry.data).to_string(),
+        },
+        EntryKind::ConfChangeV2 => line("conf_change_v2").bytes("undecoded", &entry.data).to_string(),
     }
 }
 
-fn conf_change(line: Object, change: &proto::raftpb::ConfChange) -> Object {
-    match membership::ConfChange::decode(change) {
-        Ok(membership::ConfChange::Add(member)) => line.text("change", "add").raw("member", member.to_json()),
-        Ok(membership::ConfChange::UpdatePeerUrls(member)) => {
-            line.text("change", "update").raw("member", member.to_json())
-        }
-        Ok(membership::ConfChange::Promote(id)) => {
-            line.text("change", "promote").text("member_id", id.to_string())
-        }
-        Ok(membership::ConfChange::Remove(id)) => {
-            line.text("change", "remove").text("member_id", id.to_string())
-        }
-        Err(error) => line.text("undecoded", types::error_chain(&error)),
+fn conf_change(change: &proto::raftpb::ConfChange) -> Value {
+    match ConfChange::decode(change) {
+        Ok(ConfChange::Add(member)) => json!({"change": "add", "member": member_body(&member)}),
+        Ok(ConfChange::UpdatePeerUrls(member)) => json!({"change": "update", "member": member_body(&member)}),
+        Ok(ConfChange::Promote(id)) => json!({"change": "promote", "member_id": id.to_string()}),
+        Ok(ConfChange::Remove(id)) => json!({"change": "remove", "member_id": id.to_string()}),
+        Err(error) => json!({"undecoded": types::error_chain(&error)}),
     }
 }
 
 /// Returns the name and the JSON body of the request that is set.
-fn request_body(request: &InternalRaftRequest) -> (&'static str, String) {
+fn request_body(request: &InternalRaftRequest) -> (&'static str, Value) {
     if let Some(put) = &request.put {
         return ("put", put_body(put));
     }
@@ -310,52 +292,41 @@ fn request_body(request: &InternalRaftRequest) -> (&'static str, String) {
         return ("txn", txn_body(txn));
     }
     if let Some(compaction) = &request.compaction {
-        let body = Object::new().raw("revision", compaction.revision).flag("physical", compaction.physical);
-        return ("compaction", body.end());
+        let body = json!({"revision": compaction.revision, "physical": compaction.physical.then_some(true)});
+        return ("compaction", without_nulls(body));
     }
     if let Some(grant) = &request.lease_grant {
-        return (
-            "lease_grant",
-            Object::new().text("id", format!("{:016x}", grant.id)).raw("ttl", grant.ttl).end(),
-        );
+        return ("lease_grant", json!({"id": format!("{:016x}", grant.id), "ttl": grant.ttl}));
     }
     if let Some(revoke) = &request.lease_revoke {
-        return ("lease_revoke", Object::new().text("id", format!("{:016x}", revoke.id)).end());
+        return ("lease_revoke", json!({"id": format!("{:016x}", revoke.id)}));
     }
     if let Some(alarm) = &request.alarm {
-        let body = Object::new()
-            .raw("action", alarm.action)
-            .text("member", format!("{:x}", alarm.member_id))
-            .raw("alarm", alarm.alarm);
-        return ("alarm", body.end());
+        let member = format!("{:x}", alarm.member_id);
+        return ("alarm", json!({"action": alarm.action, "member": member, "alarm": alarm.alarm}));
     }
     if let Some(checkpoint) = &request.lease_checkpoint {
-        return ("lease_checkpoint", Object::new().raw("leases", checkpoint.checkpoints.len()).end());
+        return ("lease_checkpoint", json!({"leases": checkpoint.checkpoints.len()}));
     }
     if let Some(set) = &request.cluster_version_set {
-        return ("cluster_version_set", Object::new().text("version", &set.ver).end());
+        return ("cluster_version_set", json!({"version": set.ver}));
     }
     if let Some(set) = &request.cluster_member_attr_set {
         let attributes = set.member_attributes.clone().unwrap_or_default();
-        let body = Object::new()
-            .text("member", format!("{:x}", set.member_id))
-            .text("name", &attributes.name)
-            .raw("client_urls", array(attributes.client_urls.iter().map(gotext::json_string)));
-        return ("cluster_member_attr_set", body.end());
+        let member = format!("{:x}", set.member_id);
+        let body = json!({"member": member, "name": attributes.name, "client_urls": attributes.client_urls});
+        return ("cluster_member_attr_set", body);
     }
     if let Some(set) = &request.downgrade_info_set {
-        return (
-            "downgrade_info_set",
-            Object::new().raw("enabled", set.enabled).text("version", &set.ver).end(),
-        );
+        return ("downgrade_info_set", json!({"enabled": set.enabled, "version": set.ver}));
     }
     auth_body(request)
 }
 
 /// Formats an auth request. It includes the user and role names, but never a password.
-fn auth_body(request: &InternalRaftRequest) -> (&'static str, String) {
-    let named = |name: &[u8]| Object::new().bytes("name", name).end();
-    let pair = |user: &[u8], role: &[u8]| Object::new().bytes("user", user).bytes("role", role).end();
+fn auth_body(request: &InternalRaftRequest) -> (&'static str, Value) {
+    let named = |name: &[u8]| json!({}).bytes("name", name);
+    let pair = |user: &[u8], role: &[u8]| json!({}).bytes("user", user).bytes("role", role);
     if let Some(user) = &request.auth_user_add {
         return ("auth_user_add", named(&user.name));
     }
@@ -378,20 +349,15 @@ fn auth_body(request: &InternalRaftRequest) -> (&'static str, String) {
         return ("auth_role_delete", named(&role.role));
     }
     if let Some(grant) = &request.auth_role_grant_permission {
-        let given = grant.perm.as_ref().map_or("null".to_owned(), permission);
-        return (
-            "auth_role_grant_permission",
-            Object::new().bytes("role", &grant.name).raw("permission", given).end(),
-        );
+        let mut body = json!({}).bytes("role", &grant.name);
+        body["permission"] = json!(grant.perm.as_ref().map(permission));
+        return ("auth_role_grant_permission", body);
     }
     if let Some(revoke) = &request.auth_role_revoke_permission {
-        let body = Object::new()
-            .bytes("role", &revoke.role)
-            .bytes("key", &revoke.key)
-            .bytes_if_any("range_end", &revoke.range_end);
-        return ("auth_role_revoke_permission", body.end());
+        let body = json!({}).bytes("role", &revoke.role).and(range_body(&revoke.key, &revoke.range_end));
+        return ("auth_role_revoke_permission", body);
     }
-    let empty = Object::new().end();
+    let empty = json!({});
     match request {
         InternalRaftRequest { auth_enable: Some(_), .. } => ("auth_enable", empty),
         InternalRaftRequest { auth_disable: Some(_), .. } => ("auth_disable", empty),
@@ -401,58 +367,49 @@ fn auth_body(request: &InternalRaftRequest) -> (&'static str, String) {
     }
 }
 
-fn put_body(put: &pb::PutRequest) -> String {
-    Object::new()
-        .bytes("key", &put.key)
-        .bytes("value", &put.value)
-        .number("lease", put.lease)
-        .flag("ignore_value", put.ignore_value)
-        .flag("ignore_lease", put.ignore_lease)
-        .end()
+fn put_body(put: &pb::PutRequest) -> Value {
+    json!({}).bytes("key", &put.key).bytes("value", &put.value).and(json!({
+        "lease": NonZero::new(put.lease),
+        "ignore_value": put.ignore_value.then_some(true),
+        "ignore_lease": put.ignore_lease.then_some(true),
+    }))
 }
 
-fn range_body(key: &[u8], range_end: &[u8]) -> String {
-    Object::new().bytes("key", key).bytes_if_any("range_end", range_end).end()
+fn range_body(key: &[u8], range_end: &[u8]) -> Value {
+    json!({}).bytes("key", key).bytes_if_any("range_end", range_end)
 }
 
-fn txn_body(txn: &pb::TxnRequest) -> String {
-    Object::new()
-        .raw("compare", array(txn.compare.iter().map(comparison)))
-        .raw("success", array(txn.success.iter().map(operation)))
-        .raw("failure", array(txn.failure.iter().map(operation)))
-        .end()
+/// Avoids `json!`, which would copy the nested transactions at each level.
+fn txn_body(txn: &pb::TxnRequest) -> Value {
+    Value::from_iter([
+        ("compare", Value::from_iter(txn.compare.iter().map(comparison))),
+        ("success", Value::from_iter(txn.success.iter().map(operation))),
+        ("failure", Value::from_iter(txn.failure.iter().map(operation))),
+    ])
 }
 
 /// Formats a comparison with the target names of `etcdctl txn`.
-fn comparison(compare: &pb::Compare) -> String {
+fn comparison(compare: &pb::Compare) -> Value {
     use pb::compare::TargetUnion;
     let operator = ["=", ">", "<", "!="].get(compare.result as usize).copied().unwrap_or("?");
-    let line = Object::new().bytes("key", &compare.key).bytes_if_any("range_end", &compare.range_end);
-    match &compare.target_union {
-        Some(TargetUnion::Version(number)) => line.text("version", operator).raw("operand", number),
-        Some(TargetUnion::CreateRevision(number)) => line.text("create", operator).raw("operand", number),
-        Some(TargetUnion::ModRevision(number)) => line.text("mod", operator).raw("operand", number),
-        Some(TargetUnion::Value(value)) => line.text("value", operator).bytes("operand", value),
-        Some(TargetUnion::Lease(lease)) => {
-            line.text("lease", operator).text("operand", format!("{lease:016x}"))
-        }
-        None => line,
-    }
-    .end()
+    range_body(&compare.key, &compare.range_end).and(match &compare.target_union {
+        Some(TargetUnion::Version(number)) => json!({"version": operator, "operand": number}),
+        Some(TargetUnion::CreateRevision(number)) => json!({"create": operator, "operand": number}),
+        Some(TargetUnion::ModRevision(number)) => json!({"mod": operator, "operand": number}),
+        Some(TargetUnion::Value(value)) => json!({"value": operator}).bytes("operand", value),
+        Some(TargetUnion::Lease(lease)) => json!({"lease": operator, "operand": format!("{lease:016x}")}),
+        None => json!({}),
+    })
 }
 
-fn operation(operation: &pb::RequestOp) -> String {
+fn operation(operation: &pb::RequestOp) -> Value {
     use pb::request_op::Request;
-    let (name, body) = match &operation.request {
-        Some(Request::RequestPut(put)) => ("put", put_body(put)),
-        Some(Request::RequestDeleteRange(delete)) => {
-            ("delete_range", range_body(&delete.key, &delete.range_end))
-        }
-        Some(Request::RequestRange(range)) => ("range", range_body(&range.key, &range.range_end)),
-        Some(Request::RequestTxn(txn)) => ("txn", txn_body(txn)),
-        None => return Object::new().end(),
-    };
-    Object::new().raw(name, body).end()
+    Value::from_iter(operation.request.as_ref().map(|request| match request {
+        Request::RequestPut(put) => ("put", put_body(put)),
+        Request::RequestDeleteRange(delete) => ("delete_range", range_body(&delete.key, &delete.range_end)),
+        Request::RequestRange(range) => ("range", range_body(&range.key, &range.range_end)),
+        Request::RequestTxn(txn) => ("txn", txn_body(txn)),
+    }))
 }
 
 #[cfg(test)]

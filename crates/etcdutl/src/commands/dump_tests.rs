@@ -62,3 +62,19 @@ fn a_damaged_log_is_shown_up_to_the_damage() {
     assert!(lines.len() > 50);
     assert!(error.unwrap().contains("damaged at byte"));
 }
+
+/// An etcd member can propose this, so a WAL can hold it.
+#[test]
+fn deeply_nested_transactions_are_printed() {
+    const LEVELS: usize = 4000;
+    let field = |number, content: Vec<u8>| {
+        let mut message = Vec::new();
+        prost::encoding::bytes::encode(number, &content, &mut message);
+        message
+    };
+    // The field numbers of `RequestOp.request_txn`, `TxnRequest.success` and `InternalRaftRequest.txn`.
+    let txn = (0..LEVELS).fold(Vec::new(), |inner, _| field(2, field(4, inner)));
+    let entry = Entry { index: 1, term: 1, kind: EntryKind::Normal, data: field(6, txn).into() };
+
+    assert_eq!(entry_line(json!({}), &entry).matches("\"txn\":").count(), LEVELS + 1);
+}

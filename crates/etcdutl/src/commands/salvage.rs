@@ -11,9 +11,8 @@ use backup::records::{self, DESTINATION_FILE, Destination, ORIGIN_FILE, Origin, 
 use cli::progress::Watched;
 use cli::text::{printable_json, shell_word};
 use env::{Disk, OpenMode, small_file};
-use gotext::json_string;
-use gotext::json_writer::{Object, array};
 use salvage::{Auth, Code, Finding, Report, Severity, Source, Span};
+use serde_json::{Value, json};
 use types::MemberId;
 
 use super::Invocation;
@@ -21,7 +20,7 @@ use super::restore::{Material, Restore, with_suffix};
 use crate::compressed::Compressed;
 use crate::failure::{BAD_FEATURE, Failure, INCOMPLETE};
 use crate::files::{self, MemberFiles, refused};
-use crate::json::BytesFields as _;
+use crate::json::Fields as _;
 use crate::print::{self, Format, write_stdout};
 use crate::program::as_invoked;
 
@@ -335,20 +334,17 @@ impl Job {
     }
 
     fn json(&self, report: &Report) -> String {
-        let span = |span: &Span| {
-            let last = span.last.map_or("null".to_owned(), |last| last.to_string());
-            Object::new().raw("first", span.first).raw("last", last).end()
-        };
+        let span = |span: &Span| json!({"first": span.first, "last": span.last});
         let finding = |finding: &Finding| {
-            Object::new()
-                .text("severity", severity_name(finding.severity))
-                .text("code", finding.code.name())
-                .text("text", &finding.text)
-                .raw("revisions", array(finding.revisions.iter().map(span)))
-                .raw("entries", array(finding.entries.iter().map(span)))
-                .raw("keys", array(finding.keys.iter().map(|key| Object::new().bytes("key", key).end())))
-                .raw("leases", array(finding.leases.iter().map(|id| json_string(format!("{id:016x}")))))
-                .end()
+            json!({
+                "severity": severity_name(finding.severity),
+                "code": finding.code.name(),
+                "text": finding.text,
+                "revisions": Value::from_iter(finding.revisions.iter().map(span)),
+                "entries": Value::from_iter(finding.entries.iter().map(span)),
+                "keys": Value::from_iter(finding.keys.iter().map(|key| json!({}).bytes("key", key))),
+                "leases": Value::from_iter(finding.leases.iter().map(|id| format!("{id:016x}"))),
+            })
         };
         let auth = match report.auth {
             Auth::Disabled => "disabled",
@@ -360,16 +356,21 @@ impl Job {
             Severity::Doubt => "doubtful",
             Severity::Loss => "incomplete",
         };
-        Object::new()
-            .raw("version", 1)
-            .text("result", result)
-            .raw("keys", report.keys)
-            .raw("foundRevision", report.revision)
-            .raw("revision", self.revision(report))
-            .text("auth", auth)
-            .raw("findings", array(report.findings.iter().map(finding)))
-            .end()
-            + "\n"
+        let json = json!({
+            "version": 1,
+            "result": result,
+            "keys": report.keys,
+            "foundRevision": report.revision,
+            "revision": self.revision(report),
+            "auth": auth,
+            "findings": Value::from_iter(report.findings.iter().map(finding)),
+        });
+
+        // The stored report escapes these characters, as Go does. They can occur only in strings.
+        let escape = |json: String, character: char| {
+            json.replace(character, &format!("\\u{:04x}", u32::from(character)))
+        };
+        ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(json.to_string(), escape) + "\n"
     }
 }
 
@@ -435,5 +436,8 @@ mod tests {
             "\n"
         );
         assert_eq!(job.json(&report), expected);
+
+        let findings = vec![Finding::new(Severity::Doubt, Code::LeasesLost, "<&>\u{2028}")];
+        assert!(job.json(&Report { findings, ..report }).contains(r#""text":"\u003c\u0026\u003e\u2028""#));
     }
 }

@@ -24,11 +24,12 @@ use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
 use client::internal::with_prefix;
 use client::proto::retcdpb::BackupReadRequest;
-use gotext::json_writer::Object;
+use etcdutl::json::Fields as _;
 use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
 pub use local_replay::read_identities;
 use plan::{Plan, Rules, Skip};
+use serde_json::json;
 use write::Consent;
 
 use super::backup::is_json;
@@ -95,8 +96,8 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
 
     let done = written.keys;
     if is_json {
-        let object = Object::new().raw("revision", then.revision).raw("dryRun", consent == Consent::DryRun);
-        say(printable_json(plan.add_json_fields(object).raw("reverted", done).end()));
+        let object = json!({"revision": then.revision, "dryRun": consent == Consent::DryRun});
+        say(printable_json(plan.add_json_fields(object).and(json!({"reverted": done})).to_string()));
     } else if total == 0 && !plan.skipped.is_empty() {
         say(format!("Nothing can be reverted: skipped {}.", count_keys(plan.skipped.len())));
     } else if total == 0 {

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
-use gotext::json_writer::{Object, array};
+use etcdutl::json::Fields as _;
 use history::{Keys, Overwrites, Revisions, Scope};
 use prefix_quota::is_rule_key;
+use serde_json::{Value, json};
 
 use super::schedule::Schedule;
 
@@ -177,21 +178,21 @@ impl Plan {
     }
 
     /// Adds the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
-    pub fn add_json_fields(&self, object: Object) -> Object {
-        let record = |key: &Bytes| Object::new().text("key", BASE64_STANDARD.encode(key));
+    pub fn add_json_fields(&self, object: Value) -> Value {
+        let record = |key: &Bytes| json!({"key": BASE64_STANDARD.encode(key)});
         let change = |one: &Change| {
-            let outdated = match self.outdated.get(&one.key) {
-                Some(Outdated::Yes) => "yes",
-                Some(Outdated::Maybe) => "maybe",
-                None => "",
-            };
-            let object = record(&one.key).text("action", one.action().1).flag("forced", one.is_forced);
-            object.text_if_any("outdated", outdated).end()
+            let outdated = self.outdated.get(&one.key).map(|outdated| match outdated {
+                Outdated::Yes => "yes",
+                Outdated::Maybe => "maybe",
+            });
+            let forced = one.is_forced.then_some(true);
+            record(&one.key).and(json!({"action": one.action().1, "forced": forced, "outdated": outdated}))
         };
-        let skip = |(key, skip): &(Bytes, Skip)| record(key).text("reason", skip.describe().0).end();
-        object
-            .raw("changes", array(self.changes.iter().map(change)))
-            .list("skipped", self.skipped.iter().map(skip))
+        let skip = |(key, skip): &(Bytes, Skip)| record(key).and(json!({"reason": skip.describe().0}));
+        object.and(json!({
+            "changes": Value::from_iter(self.changes.iter().map(change)),
+            "skipped": (!self.skipped.is_empty()).then(|| Value::from_iter(self.skipped.iter().map(skip))),
+        }))
     }
 }
 

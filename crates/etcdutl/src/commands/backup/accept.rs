@@ -2,7 +2,7 @@
 //! before it.
 
 use backup::timeline::accept;
-use gotext::json_writer::Object;
+use serde_json::json;
 
 use super::archive::Archive;
 use super::output::{self, Reason, Refusal, Report};
@@ -37,5 +37,5 @@ async fn accept_timeline(archive: &Archive, timeline: Option<u64>) -> Result<Rep
         false => format!("Timeline {timeline} needs no acceptance; nothing was changed.\n"),
     };
     let errors = Archive::read(archive.store.clone()).await?.errors();
-    Ok(Report { text, json: Object::new().raw("line", timeline).raw("changed", is_needed), errors })
+    Ok(Report { text, json: json!({"line": timeline, "changed": is_needed}), errors })
 }

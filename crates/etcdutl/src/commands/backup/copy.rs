@@ -4,7 +4,7 @@ use backup::layout::Name;
 use backup::mirror::{MirrorError, mirror};
 use backup::store::Missing;
 use backup::timeline::Timelines;
-use gotext::json_writer::Object;
+use serde_json::json;
 
 use super::output::{self, Reason, Report, texts};
 use super::{block_on, open, open_as};
@@ -30,6 +30,6 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
             Ok(Timelines::load(&from).await?.unaccepted())
         })?;
         let errors = unaccepted.iter().map(|found| format!("the copy is complete, but {found}")).collect();
-        Ok(Report { text: String::new(), json: Object::new().raw("copied", texts(&copied)), errors })
+        Ok(Report { text: String::new(), json: json!({"copied": texts(&copied)}), errors })
     })
 }

@@ -1,17 +1,19 @@
 //! Prints the progress and the rows of a search.
 
 use std::io::{self, BufWriter, Stdout, Write as _};
+use std::num::NonZero;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cli::progress::Progress;
 use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};
-use gotext::json_writer::Object;
 use history::{Action, Cause, Change, Findings, Purpose, Query, Revisions, Row, Shown, escaped};
+use serde_json::json;
 use similar::TextDiff;
 
 use crate::failure::Failure;
+use crate::json::{Fields as _, without_nulls};
 use crate::print::exit_on_output_error;
 
 pub const KEYS: FlagSpec = FlagSpec::new("keys", Kind::Bool, "list every key instead of counts");
@@ -126,43 +128,44 @@ impl Printer {
     }
 
     fn json(&mut self, row: &Row<'_>, change: &Change) -> io::Result<()> {
-        let mut object = match row.revisions.wal_indexes() {
-            Some(index) => Object::new().text("type", "unverified-change").raw("index", index),
-            None => Object::new().text("type", "change").raw("revision", row.revisions.last),
+        let position = match row.revisions.wal_indexes() {
+            Some(indexes) => json!({"type": "unverified-change", "index": indexes.last}),
+            None => json!({"type": "change", "revision": row.revisions.last}),
         };
-        object = object.text("action", change.action.name()).text("key", BASE64_STANDARD.encode(&change.key));
-        object = match row.cause {
-            Cause::Gap => object.text("cause", "gap").raw("firstRevision", row.revisions.first),
-            Cause::Lease => object.text("cause", "lease"),
-            Cause::Request | Cause::DeletedPrefix(_) => object.text("cause", "request"),
+        let cause = match row.cause {
+            Cause::Gap => json!({"cause": "gap", "firstRevision": row.revisions.first}),
+            Cause::Lease => json!({"cause": "lease"}),
+            Cause::Request | Cause::DeletedPrefix(_) => json!({"cause": "request"}),
         };
+        let mut object = position
+            .and(json!({"action": change.action.name(), "key": BASE64_STANDARD.encode(&change.key)}))
+            .and(cause);
 
         if row.when.earliest == row.when.latest {
-            object = object.text("time", row.when.latest.to_string());
+            object["time"] = json!(row.when.latest.to_string());
         } else if row.when.is_known() {
-            object = object
-                .text("earliestTime", row.when.earliest.to_string())
-                .text("latestTime", row.when.latest.to_string());
+            object["earliestTime"] = json!(row.when.earliest.to_string());
+            object["latestTime"] = json!(row.when.latest.to_string());
         }
-        object = object.text_if_any("user", row.user.as_deref().unwrap_or_default());
+        object = object.and(json!({"user": row.user.as_deref().filter(|user| !user.is_empty())}));
 
         if self.shows_diff {
             for (name, side) in [("before", row.before(change)?), ("after", row.after(change)?)] {
                 let Some(kv) = side else { continue };
-                let value = Object::new()
-                    .number("modRevision", kv.mod_revision.max(0))
-                    .number("lease", kv.lease)
-                    .raw("bytes", kv.value.len());
-                let value = match Shown::of(&kv, self.shows_secrets) {
+                let value = without_nulls(json!({
+                    "modRevision": NonZero::new(kv.mod_revision.max(0)),
+                    "lease": NonZero::new(kv.lease),
+                    "bytes": kv.value.len(),
+                }));
+                object[name] = value.and(match Shown::of(&kv, self.shows_secrets) {
                     Shown::Secret { .. } | Shown::Encrypted { .. } if !self.shows_secrets => {
-                        value.flag("hidden", true)
+                        json!({"hidden": true})
                     }
-                    _ => value.text("value", BASE64_STANDARD.encode(&kv.value)),
-                };
-                object = object.raw(name, value.end());
+                    _ => json!({"value": BASE64_STANDARD.encode(&kv.value)}),
+                });
             }
         }
-        self.line(&printable_json(object.end()));
+        self.line(&printable_json(object.to_string()));
         Ok(())
     }
 }

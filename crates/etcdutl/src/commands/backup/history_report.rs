@@ -6,13 +6,13 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cli::text::printable_json;
-use gotext::json_string;
-use gotext::json_writer::{Object, array};
 use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, count_keys, escaped};
+use serde_json::{Value, json};
 
 use super::output::texts;
 use super::selection::shell_words;
 use crate::failure::{Failure, INCOMPLETE};
+use crate::json::{Fields as _, without_nulls};
 use crate::print::write_stdout;
 
 /// A longer list of incidents begins with an overview, and is sorted by size.
@@ -252,18 +252,17 @@ impl Report<'_> {
     }
 
     /// Begins the JSON record of the missing keys that only the WAL shows, if it adds anything.
-    pub fn wal_record(&self) -> Option<Object> {
+    pub fn wal_record(&self) -> Option<Value> {
         let Findings { deletions, incidents, journal, wal_problems, .. } = self.findings;
         let listed = deletions.all.iter().filter(|one| one.is_unverified() && !one.grouping.is_churn);
         let last = BTreeMap::from_iter(listed.map(|one| (&one.key, one.has_value())));
         let keys = |wanted: bool| {
             let missing =
                 last.iter().filter(|(key, has_value)| **has_value == wanted && !journal.has_key(key));
-            texts(&Vec::from_iter(missing.map(|(key, _)| BASE64_STANDARD.encode(key))))
+            Vec::from_iter(missing.map(|(key, _)| BASE64_STANDARD.encode(key)))
         };
 
-        let record =
-            Object::new().text("type", "wal").raw("unverified", keys(true)).raw("withoutValue", keys(false));
+        let record = json!({"type": "wal", "unverified": keys(true), "withoutValue": keys(false)});
         let has_incident = incidents.iter().any(|incident| incident.wal_entries.is_some());
         (has_incident || wal_problems.iter().flatten().next().is_some()).then_some(record)
     }
@@ -277,16 +276,11 @@ impl Report<'_> {
 
         let undo = Vec::from_iter(largest.first().and(self.command_for_all_unverified()));
         let groups = largest.iter().take(MAX_WAL_RECORD_INCIDENTS).map(|(incident, indexes)| {
-            let undo = self.command_for(incident).map_or("null".to_owned(), json_string);
-            Object::new()
-                .text("indexes", indexes.to_string())
-                .raw("missing", incident.missing)
-                .raw("undo", undo)
-                .end()
+            json!({"indexes": indexes.to_string(), "missing": incident.missing, "undo": self.command_for(incident)})
         });
-        let record =
-            record.raw("churn", self.findings.churn).raw("undo", texts(&undo)).raw("groups", array(groups));
-        format!("{}\n{}", record.end(), self.coverage_json())
+        let record = record
+            .and(json!({"churn": self.findings.churn, "undo": undo, "groups": Value::from_iter(groups)}));
+        format!("{record}\n{}", self.coverage_json())
     }
 
     pub fn coverage_json(&self) -> String {
@@ -297,43 +291,40 @@ impl Report<'_> {
         let mut notes = self.notes();
         notes.extend(self.findings.has_deletion_under_way().then(|| history::UNDER_WAY.to_owned()));
 
-        Object::new()
-            .text("type", "coverage")
-            .number("timeline", self.timeline.unwrap_or_default())
-            .raw("firstRevision", coverage.searched.first)
-            .raw("lastRevision", coverage.searched.last)
-            .raw("oldestRevision", coverage.oldest_revision)
-            .raw("complete", coverage.problems.is_empty())
-            .raw("problems", texts(&coverage.problems))
-            .raw("undo", texts(&Vec::from_iter(commands)))
-            .raw("notes", texts(&notes))
-            .raw("incidents", array(incidents.iter().map(|incident| self.incident_json(incident))))
-            .option(
-                "lastTime",
-                searched_until.is_known().then(|| json_string(searched_until.latest.to_string())),
-            )
-            .option("snapshot", self.saved_snapshot.map(|path| json_string(path.to_string_lossy())))
-            .end()
+        let record = json!({
+            "type": "coverage",
+            "timeline": self.timeline.filter(|timeline| *timeline != 0),
+            "firstRevision": coverage.searched.first,
+            "lastRevision": coverage.searched.last,
+            "oldestRevision": coverage.oldest_revision,
+            "complete": coverage.problems.is_empty(),
+            "problems": texts(&coverage.problems),
+            "undo": Vec::from_iter(commands),
+            "notes": notes,
+            "incidents": Value::from_iter(incidents.iter().map(|incident| self.incident_json(incident))),
+            "lastTime": searched_until.is_known().then(|| searched_until.latest.to_string()),
+            "snapshot": self.saved_snapshot.map(|path| path.to_string_lossy()),
+        });
+        without_nulls(record).to_string()
     }
 
-    fn incident_json(&self, incident: &Incident) -> String {
+    fn incident_json(&self, incident: &Incident) -> Value {
         let (object, command_field) = match incident.wal_entries.and_then(Revisions::wal_indexes) {
-            Some(indexes) => {
-                (Object::new().text("revisions", "").text("indexes", indexes.to_string()), "unverifiedUndo")
-            }
-            None => (Object::new().text("revisions", incident.revisions.to_string()), "undo"),
+            Some(indexes) => (json!({"revisions": "", "indexes": indexes.to_string()}), "unverifiedUndo"),
+            None => (json!({"revisions": incident.revisions.to_string()}), "undo"),
         };
-        let mut object = object
-            .raw("deleted", incident.keys.len())
-            .raw("missing", incident.missing)
-            .raw("underWay", incident.under_way)
-            .raw("warnings", texts(&Vec::from_iter(incident.warnings())))
-            .option("approximateTime", incident.approximate_time.map(|time| json_string(time.to_string())));
+        let mut object = object.and(json!({
+            "deleted": incident.keys.len(),
+            "missing": incident.missing,
+            "underWay": incident.under_way,
+            "warnings": texts(&Vec::from_iter(incident.warnings())),
+            "approximateTime": incident.approximate_time.map(|time| time.to_string()),
+        }));
         if !incident.overwrites.is_empty() {
             let count: usize = incident.overwrites.iter().map(|overwrites| overwrites.keys.len()).sum();
-            object = object.raw("overwritten", count).raw("reverse", texts(&self.reversals_for(incident)));
+            object = object.and(json!({"overwritten": count, "reverse": self.reversals_for(incident)}));
         }
-        object.text_if_any(command_field, &self.command_for(incident).unwrap_or_default()).end()
+        object.and(json!({command_field: self.command_for(incident)}))
     }
 }
 

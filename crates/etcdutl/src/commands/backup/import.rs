@@ -20,8 +20,8 @@ use cli::text::shell_word;
 use cli::{FlagSpec, Kind};
 use env::Random as _;
 use env::real::OsRandom;
-use gotext::json_writer::Object;
 use scratch::Space;
+use serde_json::json;
 use trial::extract::{Extraction, Point};
 use types::Entry;
 
@@ -191,12 +191,13 @@ impl Imported {
         text +=
             &format!("Next: etcdutl backup history {} --prefix PREFIX\n", shell_word(invocation.arg_text(0)));
 
-        let json = Object::new().raw("firstRevision", first_revision).raw("lastRevision", last_revision);
-        Report {
-            text,
-            json: json.raw("matches", matches).raw("problems", texts(problems)),
-            errors: Vec::new(),
-        }
+        let json = json!({
+            "firstRevision": first_revision,
+            "lastRevision": last_revision,
+            "matches": matches,
+            "problems": texts(problems),
+        });
+        Report { text, json, errors: Vec::new() }
     }
 }
 

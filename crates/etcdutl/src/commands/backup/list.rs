@@ -1,20 +1,22 @@
 //! `backup list`: lists the ranges of each timeline that can be restored.
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 
 use backup::catalog::{Point, Run};
 use backup::gap::Gap;
 use backup::layout::Name;
 use backup::records::{Line, Manifest};
 use cli::print::table;
-use gotext::json_writer::{Object, array};
 use gotext::size;
+use serde_json::{Value, json};
 
 use super::archive::Archive;
 use super::output::{self, Reason, Refusal, Report, texts};
 use super::{block_on, open, point_json};
 use crate::commands::Invocation;
 use crate::failure::Failure;
+use crate::json::without_nulls;
 
 /// The data that `backup list` shows: an archive, its manifest, and the origin record of each timeline.
 struct Listing {
@@ -113,38 +115,31 @@ impl Listing {
         table(&heading, &rows.collect::<Vec<_>>()) + &gaps
     }
 
-    fn json(&self) -> Object {
+    fn json(&self) -> Value {
         let Archive { catalog, timelines, .. } = &self.archive;
-        let run = |run: &Run| {
-            let object = Object::new().raw("from", point_json(run.from)).raw("to", point_json(run.to));
-            object.raw("fullCopies", run.fulls).end()
-        };
+        let run = |run: &Run| json!({"from": point_json(run.from), "to": point_json(run.to), "fullCopies": run.fulls});
         let timeline_json = |timeline: u64| {
-            let mut object = Object::new().raw("line", timeline);
-            if let Some(record) = self.origin_records.get(&timeline) {
-                object = object.text("cluster", record.cluster.to_string());
-                if let Some(parent) = record.parent {
-                    let parent = Object::new().raw("line", parent.line).number("index", parent.index);
-                    object = object.raw("parent", parent.end());
-                }
-            }
-            let object = object
-                .raw("bytes", self.bytes(timeline))
-                .raw("runs", array(catalog.runs(timeline).iter().map(run)));
+            let record = self.origin_records.get(&timeline);
+            let parent = record.and_then(|record| record.parent).map(|parent| {
+                without_nulls(json!({"line": parent.line, "index": NonZero::new(parent.index)}))
+            });
             let complete_until =
                 self.archive.prove_latest(timeline).ok().and_then(|proof| proof.complete_until);
-            let object = match complete_until {
-                Some(time) => object.text("completeUntil", time.to_string()),
-                None => object,
-            };
-            object.flag("unaccepted", timelines.check(timeline).is_some()).end()
+            without_nulls(json!({
+                "line": timeline,
+                "cluster": record.map(|record| record.cluster.to_string()),
+                "parent": parent,
+                "bytes": self.bytes(timeline),
+                "runs": Value::from_iter(catalog.runs(timeline).iter().map(run)),
+                "completeUntil": complete_until.map(|time| time.to_string()),
+                "unaccepted": timelines.check(timeline).map(|_| true),
+            }))
         };
-        let mut object = Object::new();
-        if let Some(manifest) = &self.manifest {
-            object = object.text("archive", &manifest.archive).text("created", manifest.created.to_string());
-        }
-        object
-            .raw("lines", array(catalog.restorable_lines().map(timeline_json)))
-            .raw("gaps", texts(&self.gaps))
+        without_nulls(json!({
+            "archive": self.manifest.as_ref().map(|manifest| &manifest.archive),
+            "created": self.manifest.as_ref().map(|manifest| manifest.created.to_string()),
+            "lines": Value::from_iter(catalog.restorable_lines().map(timeline_json)),
+            "gaps": texts(&self.gaps),
+        }))
     }
 }

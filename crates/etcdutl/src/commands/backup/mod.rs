@@ -27,6 +27,7 @@ pub mod verify;
 mod verify_report;
 
 use std::future::Future;
+use std::num::NonZero;
 use std::path::Path;
 
 use backup::Moment;
@@ -34,11 +35,12 @@ use backup::age::Identity;
 use backup::catalog::Point;
 use backup::store::{Missing, Store};
 use cli::Flags;
-use gotext::json_writer::Object;
 use output::{Reason, Refusal};
+use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::files::refused;
+use crate::json::without_nulls;
 
 /// Runs async work on the current thread. One worker thread prefetches objects while this thread applies entries.
 fn block_on<T>(work: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
@@ -104,8 +106,7 @@ fn shown(at: &Point) -> String {
     point(at.revision, at.index, at.time)
 }
 
-fn point_json(point: Point) -> String {
-    let object =
-        Object::new().number("index", point.index).number("revision", point.revision.unwrap_or_default());
-    object.text("time", point.time.to_string()).end()
+fn point_json(point: Point) -> Value {
+    let (index, revision) = (NonZero::new(point.index), point.revision.and_then(NonZero::new));
+    without_nulls(json!({"index": index, "revision": revision, "time": point.time.to_string()}))
 }

@@ -4,8 +4,7 @@ use backup::PlanError;
 use backup::restore::RestoreError;
 use backup::store::StoreError;
 use cli::text::printable_json;
-use gotext::json_string;
-use gotext::json_writer::{Object, array};
+use serde_json::{Value, json};
 
 use crate::commands::Invocation;
 use crate::failure::{BAD_ARGUMENTS, BAD_FEATURE, Failure};
@@ -14,7 +13,7 @@ use crate::print::{self, Format, write_stdout};
 /// The result of a command that completed, in both output formats.
 pub struct Report {
     pub text: String,
-    pub json: Object,
+    pub json: Value,
     /// The problems that were found in the archive. If there are any, the exit code is 1.
     pub errors: Vec<String>,
 }
@@ -138,9 +137,8 @@ pub fn require_simple_or_json(invocation: &Invocation) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Formats the items as a JSON array of strings.
-pub fn texts<T: ToString>(items: &[T]) -> String {
-    array(items.iter().map(|item| json_string(item.to_string())))
+pub fn texts<T: ToString>(items: &[T]) -> Vec<String> {
+    items.iter().map(T::to_string).collect()
 }
 
 /// Runs a command and prints its result in the format that `--write-out` names.
@@ -150,10 +148,12 @@ pub fn run(
 ) -> Result<(), Failure> {
     let is_json = format(invocation)? == Format::Json;
     match command() {
-        Ok(Report { text, json, errors }) => {
-            let json = if errors.is_empty() { json } else { json.raw("errors", texts(&errors)) };
+        Ok(Report { text, mut json, errors }) => {
+            if !errors.is_empty() {
+                json["errors"] = json!(errors);
+            }
             write_stdout(&if is_json {
-                printable_json(json.end()) + "\n"
+                printable_json(json.to_string()) + "\n"
             } else {
                 crate::program::as_invoked(&text)
             });
@@ -165,9 +165,7 @@ pub fn run(
             let (text, (reason, class)) = (failure.text.unwrap_or_default(), reason.names());
             cli::progress::clear();
             eprintln!("Error: {text}");
-            write_stdout(
-                &(Object::new().text("error", text).text("reason", reason).text("class", class).end() + "\n"),
-            );
+            write_stdout(&(json!({"error": text, "reason": reason, "class": class}).to_string() + "\n"));
             Err(Failure { code: failure.code, text: None })
         }
         Err(refusal) => Err(refusal.failure),

@@ -6,7 +6,7 @@ use backup::layout::Name;
 use backup::maintenance::{delete, due};
 use backup::retention::Policy;
 use backup::timeline::Timelines;
-use gotext::json_writer::Object;
+use serde_json::json;
 
 use super::output::{self, Report, texts};
 use super::{block_on, now, open};
@@ -44,11 +44,12 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
                 gone.len(),
             );
         }
-        let json = Object::new().raw("dryRun", is_dry_run).raw("expired", expired).raw("merged", merged);
+        let json =
+            json!({"dryRun": is_dry_run, "expired": expired, "merged": merged, "objects": texts(&gone)});
         let errors = unaccepted
             .iter()
             .map(|found| format!("older timelines are not pruned, because {found}"))
             .collect();
-        Ok(Report { text: String::new(), json: json.raw("objects", texts(&gone)), errors })
+        Ok(Report { text: String::new(), json, errors })
     })
 }

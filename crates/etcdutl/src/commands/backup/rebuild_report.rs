@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use backup::layout::Name;
 use backup::restore::{Damage, Restored};
-use gotext::json_writer::Object;
+use serde_json::{Value, json};
 
 use super::now;
 use super::output::{Report, texts};
 use super::rebuild::{Keys, Outcome};
+use crate::json::without_nulls;
 use crate::log;
 
 /// The maximum number of gaps that the summary line lists.
@@ -57,28 +58,22 @@ impl Outcome {
         format!("{verb} timeline {timeline} to {bound}revision {revision}{at}: {keys}, {doubt}{gaps}\n")
     }
 
-    fn json(&self, is_dry_run: bool) -> Object {
-        let mut json = Object::new()
-            .raw("dryRun", is_dry_run)
-            .raw("line", self.restored.line)
-            .raw("revision", self.restored.revision)
-            .raw("index", self.restored.index)
-            .text("time", self.restored.time.to_string())
-            .flag("imported", self.is_imported);
-
-        if let Some(earliest) = self.earliest_time {
-            json = json.text("earliestTime", earliest.to_string());
-        }
-        if let Keys::Counted(keys) = self.keys {
-            json = json.raw("keys", keys);
-        }
-        if let Some(proof) = &self.proof {
-            if let Some(until) = proof.complete_until {
-                json = json.text("completeUntil", until.to_string());
-            }
-            json = json.raw("unchecked", texts(&proof.unchecked));
-        }
-        json.flag("unverified", self.is_unverified).raw("gaps", texts(&self.gaps))
+    fn json(&self, is_dry_run: bool) -> Value {
+        let proof = self.proof.as_ref();
+        without_nulls(json!({
+            "dryRun": is_dry_run,
+            "line": self.restored.line,
+            "revision": self.restored.revision,
+            "index": self.restored.index,
+            "time": self.restored.time.to_string(),
+            "imported": self.is_imported.then_some(true),
+            "earliestTime": self.earliest_time.map(|time| time.to_string()),
+            "keys": if let Keys::Counted(keys) = self.keys { Some(keys) } else { None },
+            "completeUntil": proof.and_then(|proof| proof.complete_until).map(|time| time.to_string()),
+            "unchecked": proof.map(|proof| texts(&proof.unchecked)),
+            "unverified": self.is_unverified.then_some(true),
+            "gaps": texts(&self.gaps),
+        }))
     }
 }
 

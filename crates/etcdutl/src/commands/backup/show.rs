@@ -1,17 +1,20 @@
 //! `backup show`: lists the full backups and the marks of an archive.
 
+use std::num::NonZero;
+
 use backup::Catalog;
 use backup::layout::{MarkName, Name};
 use backup::records::Mark;
 use cli::print::table;
-use gotext::json_writer::{Object, array};
 use gotext::size;
+use serde_json::{Value, json};
 
 use super::archive::Archive;
 use super::output::{self, Report};
 use super::{block_on, open};
 use crate::commands::Invocation;
 use crate::failure::Failure;
+use crate::json::Fields as _;
 
 /// Runs `backup show`.
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {
@@ -50,19 +53,18 @@ fn simple(catalog: &Catalog, marks: &[(MarkName, Mark)]) -> String {
     text
 }
 
-fn json(catalog: &Catalog, marks: &[(MarkName, Mark)]) -> Object {
+fn json(catalog: &Catalog, marks: &[(MarkName, Mark)]) -> Value {
     let point = |timeline: u64, index: u64, revision: i64, time: backup::Moment| {
-        let object = Object::new().raw("line", timeline).number("index", index);
-        object.number("revision", revision).text("time", time.to_string())
+        let (index, revision) = (NonZero::new(index), NonZero::new(revision));
+        json!({"line": timeline}).and(json!({"index": index, "revision": revision, "time": time.to_string()}))
     };
     let fulls = catalog.all_fulls().iter().map(|full| {
         let name = full.name;
         let object = point(name.line, name.index, name.revision, name.time);
-        object.raw("bytes", full.bytes).text("object", name.to_string()).end()
+        object.and(json!({"bytes": full.bytes, "object": name.to_string()}))
     });
     let marks = marks.iter().map(|(name, mark)| {
-        let object = point(mark.line, mark.index, mark.revision, mark.time);
-        object.text("name", name.as_str()).end()
+        point(mark.line, mark.index, mark.revision, mark.time).and(json!({"name": name.as_str()}))
     });
-    Object::new().raw("fullCopies", array(fulls)).raw("marks", array(marks))
+    json!({"fullCopies": Value::from_iter(fulls), "marks": Value::from_iter(marks)})
 }

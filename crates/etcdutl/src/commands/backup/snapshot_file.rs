@@ -61,7 +61,7 @@ impl SnapshotFile {
 
         let mut report = outcome.report(false);
         report.text += &format!("Wrote {} for {release}.\n", self.path.display());
-        report.json = report.json.text("snapshotFile", self.path.to_string_lossy());
+        report.json["snapshotFile"] = self.path.to_string_lossy().into();
         Ok(report)
     }
 

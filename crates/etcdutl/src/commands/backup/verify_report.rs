@@ -4,12 +4,13 @@ use backup::gap::{Extent, Gap};
 use backup::layout::Name;
 use backup::observer::UNVERIFIED;
 use backup::verify::Verification;
-use gotext::json_writer::{Object, array};
+use serde_json::{Value, json};
 
 use super::archive::Archive;
 use super::output::Report;
 use super::verify::{Fault, Verdict};
 use super::{point_json, shown};
+use crate::json::without_nulls;
 
 pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
     let Verdict { runs, faults } = verdict;
@@ -19,10 +20,11 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
     text.extend(runs.iter().map(run_text));
     text.extend(advice(verdict));
 
-    let json = Object::new()
-        .raw("ok", verdict.is_sound())
-        .raw("runs", array(runs.iter().map(run_json)))
-        .flag("unverified", runs.iter().any(|run| run.is_unverified));
+    let json = without_nulls(json!({
+        "ok": verdict.is_sound(),
+        "runs": Value::from_iter(runs.iter().map(run_json)),
+        "unverified": runs.iter().any(|run| run.is_unverified).then_some(true),
+    }));
 
     let errors = faults.iter().map(|fault| describe(fault, archive)).collect();
     Report { text, json, errors }
@@ -89,12 +91,12 @@ fn run_text(run: &Verification) -> String {
     text
 }
 
-fn run_json(run: &Verification) -> String {
-    Object::new()
-        .raw("line", run.from.line)
-        .raw("from", point_json(run.from.point()))
-        .raw("to", point_json(run.to.point()))
-        .raw("equalFullBackups", run.equal)
-        .raw("differentFullBackups", run.different.len())
-        .end()
+fn run_json(run: &Verification) -> Value {
+    json!({
+        "line": run.from.line,
+        "from": point_json(run.from.point()),
+        "to": point_json(run.to.point()),
+        "equalFullBackups": run.equal,
+        "differentFullBackups": run.different.len(),
+    })
 }

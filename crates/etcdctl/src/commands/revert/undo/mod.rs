@@ -35,10 +35,10 @@ use cli::{FlagSpec, Flags, Kind};
 use cluster::Cluster;
 use etcdutl::offline::history_report::choice_flags;
 use etcdutl::offline::{history_output, selection};
-use gotext::json_writer::Object;
 use interruption::{interruption, unless_interrupted};
 use restoration::Restoration;
 use reversal::Reversal;
+use serde_json::{Value, json};
 use sources::Sources;
 
 use super::plan::{Controllers, Plan};
@@ -331,7 +331,7 @@ impl Undo {
         &mut self,
         mut make_plan: impl AsyncFnMut(&Self) -> Result<Plan, Failure>,
         revisions: Revisions,
-        wal_record: Option<Object>,
+        wal_record: Option<Value>,
     ) -> Result<(), Failure> {
         self.sources.resume_with(&self.resume_commands());
         let mut compare = async || {
@@ -367,7 +367,7 @@ impl Undo {
             cli::progress::clear();
         }
         if self.is_json {
-            let start = wal_record.unwrap_or(Object::new().text("revisions", revisions.to_string()));
+            let start = wal_record.unwrap_or(json!({"revisions": revisions.to_string()}));
             say(printable_json(summary::json(start, &plan, self.consent == Consent::DryRun, &written)));
         } else {
             say(summary::text(&plan, &self.scope, is_confirmed.then_some(&written)));

@@ -1,10 +1,9 @@
 //! Says what an undo would do, or has done.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use gotext::json_string;
-use gotext::json_writer::{Object, array};
+use etcdutl::json::Fields as _;
 use history::{Scope, count_keys};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::commands::revert::plan::{Account, Change, Plan};
 use crate::commands::revert::write::Written;
@@ -85,20 +84,22 @@ fn result(plan: &Plan, written: &Written) -> String {
 }
 
 /// `start` has the fields that say what was chosen.
-pub fn json(start: Object, plan: &Plan, is_dry_run: bool, written: &Written) -> String {
-    let encoded = |key| json_string(BASE64_STANDARD.encode(key));
-    let mut object = plan
-        .add_json_fields(start.raw("dryRun", is_dry_run))
-        .raw("restored", written.keys)
-        .option("writtenRevisions", written.revisions.map(|revisions| json_string(revisions.to_string())))
-        .list("superseded", written.superseded.iter().map(encoded));
+pub fn json(start: Value, plan: &Plan, is_dry_run: bool, written: &Written) -> String {
+    let encoded = |key| BASE64_STANDARD.encode(key);
+    let superseded = Vec::from_iter(written.superseded.iter().map(encoded));
+    let mut object = plan.add_json_fields(start.and(json!({"dryRun": is_dry_run}))).and(json!({
+        "restored": written.keys,
+        "writtenRevisions": written.revisions.map(|revisions| revisions.to_string()),
+        "superseded": (!superseded.is_empty()).then_some(superseded),
+    }));
     if let Some(Account { present, different, outside, churn, .. }) = &plan.account {
-        object = object
-            .raw("presentAgain", present)
-            .raw("different", array(different.iter().map(encoded)))
-            .raw("outside", outside.len())
-            .raw("churn", churn)
-            .raw("problems", json!(Vec::from_iter(plan.doubts.0.values().flatten())));
+        object = object.and(json!({
+            "presentAgain": present,
+            "different": Vec::from_iter(different.iter().map(encoded)),
+            "outside": outside.len(),
+            "churn": churn,
+            "problems": Vec::from_iter(plan.doubts.0.values().flatten()),
+        }));
     }
-    object.end()
+    object.to_string()
 }

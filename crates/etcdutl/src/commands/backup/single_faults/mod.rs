@@ -82,7 +82,7 @@ fn restore(store: Store, point: Point) -> Result<Outcome, Refusal> {
 
 fn list(store: Store) -> Result<Outcome, Refusal> {
     let report = block_on(async { list::list(Archive::read_after_uploads(store).await?).await })?;
-    let json: serde_json::Value = serde_json::from_str(&report.json.end()).unwrap();
+    let json = report.json;
     if !report.errors.is_empty() || !json["gaps"][0].is_null() {
         return Ok(Outcome::Loss(format!("{:?} {}", report.errors, json["gaps"])));
     }
