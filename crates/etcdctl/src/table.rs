@@ -64,7 +64,7 @@ const UNDO: Command = command("undo", " [<key> [--prefix]] [options]", Run::Back
     .persistent(revert::undo::sources::FLAGS)
     .flags(revert::undo::FLAGS)
     .moved_flags(KUBECTL_FLAGS)
-    .exactly(0)
+    .at_most(1)
     .long(
         "Saves a snapshot of the cluster, searches its history for deletions of the selected keys, and asks which incident\n\
          to undo. It needs no backup, and works with upstream etcd. Run it at once: Kubernetes compacts its history after\n\
@@ -516,7 +516,7 @@ pub static ROOT: Command = group(
             .persistent(revert::undo::sources::FLAGS)
             .flags(revert::undo::history::FLAGS)
             .moved_flags(KUBECTL_FLAGS)
-            .exactly(0)
+            .at_most(1)
             .long(
                 "Saves a snapshot of the cluster, and lists the revisions that changed the selected keys. It also reads the\n\
                  cluster's backup archive, which has times and users. It changes nothing, and works with upstream etcd.\n\n\

@@ -26,9 +26,10 @@ pub fn is_lock(kv: &KeyValue) -> bool {
     };
     let is_lock_word = |word: &[u8]| LOCK_WORDS.iter().any(|lock| word.eq_ignore_ascii_case(lock.as_bytes()));
 
-    kv.lease != 0
-        && (kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
-            || kv.key.chunk_by(is_same_word).any(is_lock_word))
+    let name = kv.key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let id = str::from_utf8(name).ok().and_then(|name| u64::from_str_radix(name, 16).ok());
+
+    kv.lease != 0 && (id == Some(kv.lease.cast_unsigned()) || kv.key.chunk_by(is_same_word).any(is_lock_word))
 }
 
 impl Scope {
@@ -48,8 +49,9 @@ impl Scope {
 }
 
 pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {
-    if scope.names(&deletion.key) {
-        return false;
+    if scope.singles_out(&deletion.key) {
+        let is_lock = deletion.before.is_lock || scope.is_any_of(&deletion.key, &["leases"]);
+        return is_lock && !scope.names(&deletion.key);
     }
 
     let is_replaced = !origin.grouping.is_bulk

@@ -46,8 +46,9 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn of(entries: Vec<Entry>) -> Self {
-        Self { entries, ..Self::default() }
+    /// Returns a journal that has only these entries, and the leases of this one.
+    pub(crate) fn with_entries(&self, entries: Vec<Entry>) -> Self {
+        Self { entries, leases: self.leases.clone(), ..Self::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -38,9 +38,15 @@ impl Scope {
         self.selects(key) || self.roots.locate(key).is_some_and(is_contained)
     }
 
-    /// Returns whether the user has asked for exactly this key.
+    /// Returns whether the user has named this key with `--exact-key`, which alone allows a change to a lock.
     pub fn names(&self, key: &[u8]) -> bool {
         self.selection.0.iter().any(|selector| matches!(selector, Selector::Key(named) if named == key))
+    }
+
+    /// Returns whether the user has asked for exactly this key, in any way.
+    pub fn singles_out(&self, key: &[u8]) -> bool {
+        let is_key = |selector: &Selector| matches!(selector, Selector::Argument(named) if named == key);
+        self.names(key) || self.selection.0.iter().any(is_key)
     }
 
     /// Returns whether the key is that of an object of one of these built-in resources.

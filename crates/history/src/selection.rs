@@ -9,6 +9,8 @@ use kubeobject::{ROOTS, Roots};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Selector {
     Key(Bytes),
+    /// A key that is the argument of a command. Unlike [`Self::Key`], it does not allow a change to a lock.
+    Argument(Bytes),
     /// An empty prefix selects all keys.
     Prefix(Bytes),
     /// A Kubernetes Namespace and the objects in it, without Events.
@@ -26,7 +28,7 @@ impl Selector {
 
     pub(crate) fn contains_under(&self, roots: &Roots, key: &[u8]) -> bool {
         match self {
-            Self::Key(wanted) => wanted == key,
+            Self::Key(wanted) | Self::Argument(wanted) => wanted == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Namespace(wanted) => roots.locate(key).is_some_and(|object| {
                 let namespace = if object.is_namespace() { Some(object.name) } else { object.namespace };
@@ -38,16 +40,16 @@ impl Selector {
     /// Returns ranges that include all selected keys, as the `key` and `range_end` of a request.
     pub fn ranges(&self) -> Vec<(Bytes, Bytes)> {
         match self {
-            Self::Key(key) => vec![(key.clone(), Bytes::new())],
+            Self::Key(key) | Self::Argument(key) => vec![(key.clone(), Bytes::new())],
             Self::Prefix(prefix) => vec![prefix_range(prefix)],
             Self::Namespace(_) => ROOTS.map(|root| prefix_range(root.as_bytes())).into(),
         }
     }
 
-    /// Returns the flag and the value that give this selector. The value is empty if the flag takes none.
+    /// Returns the flag and the value that select the same keys. The value is empty if the flag takes none.
     pub fn flag(&self) -> (&'static str, &Bytes) {
         match self {
-            Self::Key(key) => ("--exact-key", key),
+            Self::Key(key) | Self::Argument(key) => ("--exact-key", key),
             Self::Prefix(prefix) if prefix.is_empty() => ("--all-keys", prefix),
             Self::Prefix(prefix) => ("--prefix", prefix),
             Self::Namespace(name) => ("--kube-namespace", name),

@@ -1,6 +1,6 @@
 //! Follows each key through a journal, and collects its deletions.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 
 use bytes::Bytes;
@@ -35,7 +35,29 @@ pub(crate) fn find_deletions(journal: &Journal, scope: &Scope, query: &Query) ->
     }
 
     journal.entries.iter().try_for_each(|entry| finder.read(entry))?;
+    mark_contested_keys(&mut finder.all, journal);
     Ok(finder.all)
+}
+
+/// Recognises a lock by its history: a client that is still alive has given the key up, and another one has then
+/// created it with its own lease and value. A service that registers again has lost its earlier lease.
+fn mark_contested_keys(deletions: &mut [Deletion], journal: &Journal) {
+    let mut leased = Vec::from_iter(deletions.iter_mut().filter(|deletion| deletion.before.lease != 0));
+    let mut previous = HashMap::new();
+    let mut contested = HashSet::new();
+    for Deletion { key, before, .. } in leased.iter().map(|deletion| &**deletion) {
+        if let Some((lease, identity)) = previous.insert(key.clone(), (before.lease, before.identity))
+            && lease != before.lease
+            && identity != before.identity
+            && !journal.is_lease_gone(lease)
+        {
+            contested.insert(key.clone());
+        }
+    }
+
+    for deletion in &mut leased {
+        deletion.before.is_lock |= contested.contains(&deletion.key);
+    }
 }
 
 struct Finder<'a> {

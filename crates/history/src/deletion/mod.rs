@@ -53,7 +53,7 @@ pub struct Before {
     pub object: Option<Lifecycle>,
     pub identity: Option<u32>,
     pub is_lock: bool,
-    had_lease: bool,
+    lease: i64,
     pub(crate) is_created_in_wal: bool,
     /// The edits that may have marked the key for its deletion.
     pub(crate) edits: Edits,
@@ -116,7 +116,7 @@ impl Deletion {
             edits: if may_be_marked(scope, &before, object.as_ref()) { edits } else { Edits::default() },
             object,
             is_lock: churn::is_lock(&before),
-            had_lease: before.lease != 0,
+            lease: before.lease,
             is_created_in_wal: matches!(Position::of(before.create_revision), Position::WalIndex(1..)),
             value: Some(Value::InMemory(Box::new(before))),
             ..Before::default()
@@ -252,7 +252,7 @@ impl Deletion {
 
     /// A copy under a lease does not replace a permanent key.
     pub(crate) fn is_undone_by(&self, now: &Version) -> bool {
-        self.before.identity == Some(now.identity) && (self.before.had_lease || now.lease == 0)
+        self.before.identity == Some(now.identity) && (self.before.lease != 0 || now.lease == 0)
     }
 
     pub fn lacks_beginning(&self) -> bool {

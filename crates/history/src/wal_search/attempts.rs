@@ -158,7 +158,7 @@ impl Attempts {
     fn push(&mut self, key: Bytes, attempt: Attempt) {
         let is_ignored_expiry = matches!(attempt.effect, Effect::Expire) && !self.scope.includes_expired;
         let is_churn = is_ignored_expiry || self.scope.is_any_of(&key, &TRANSIENT);
-        if attempt.is_deletion() && self.scope.selects(&key) && (!is_churn || self.scope.names(&key)) {
+        if attempt.is_deletion() && self.scope.selects(&key) && (!is_churn || self.scope.singles_out(&key)) {
             self.deletions.push(attempt.at);
         }
         self.by_key.entry(key).or_default().push(attempt);
@@ -168,7 +168,9 @@ impl Attempts {
     fn may_hide_keys(&self, range: &KeyRange) -> bool {
         let overlaps = |prefix: &[u8]| range.contains(prefix) || range.start().starts_with(prefix);
         self.scope.selection.0.iter().any(|selector| match selector {
-            Selector::Key(key) => range.contains(key) && !self.by_key.contains_key(key),
+            Selector::Key(key) | Selector::Argument(key) => {
+                range.contains(key) && !self.by_key.contains_key(key)
+            }
             Selector::Prefix(prefix) => overlaps(prefix),
             Selector::Namespace(_) => self.scope.roots.iter().any(|root| overlaps(root.as_bytes())),
         })

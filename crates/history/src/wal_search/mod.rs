@@ -23,7 +23,7 @@ use crate::churn::is_churn;
 use crate::database::RESERVE_BYTES;
 use crate::deletion::find_deletions;
 use crate::spool::Spool;
-use crate::{Deletion, Error, Findings, Journal, Position, Purpose, Query, Revisions, Snapshot};
+use crate::{Deletion, Error, Findings, Position, Purpose, Query, Revisions, Snapshot};
 
 impl Findings {
     /// The journal must end with the snapshot `current`. Temporary files are in `scratch`.
@@ -84,7 +84,7 @@ impl Findings {
             let is_older = scope.roots.locate(key).is_some() && bounds.predates_wal(all);
             (key, inference::effective(all, &bounds, is_older, self.journal.has_key(key)))
         });
-        let journal = Journal::of(replay.run(effective, Purpose::Restore).await?);
+        let journal = self.journal.with_entries(replay.run(effective, Purpose::Restore).await?);
         let without_period = Query { user: query.user.clone(), ..Query::of(query.selection.clone(), None) };
         let mut from_wal = find_deletions(&journal, scope, &without_period)?;
         for deletion in &mut from_wal {

@@ -94,7 +94,9 @@ pub async fn leases(
 pub async fn find_roots(client: &Client, scope: &mut Scope) -> Result<(), Failure> {
     for selector in scope.selection.0.clone() {
         let result = match selector {
-            Selector::Key(key) | Selector::Prefix(key) => learn_above(client, scope, &key).await,
+            Selector::Key(key) | Selector::Argument(key) | Selector::Prefix(key) => {
+                learn_above(client, scope, &key).await
+            }
             Selector::Namespace(_) => learn_top_folders(client, scope).await,
         };
         unless_denied(result)?;

@@ -127,7 +127,13 @@ pub fn covering_words(selection: &Selection) -> String {
         if value.is_empty() {
             return format!("--{}", ALL_KEYS.name);
         }
-        flags.push(format!("{flag} {}", shell_word(value)));
+
+        // An argument is repeated as one, because --exact-key would allow a change to a lock.
+        if matches!(selector, Selector::Argument(key) if !key.starts_with(b"-")) {
+            flags.push(shell_word(value));
+        } else {
+            flags.push(format!("{flag} {}", shell_word(value)));
+        }
     }
     flags.join(" ")
 }

@@ -1,6 +1,6 @@
 //! Neither an undo nor a revert changes who holds a lock. A revert once deleted Vault's, which then had two active nodes.
 
-use client::proto::etcdserverpb::LeaseGrantRequest;
+use client::proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
 use interop::member::Member;
 use interop::programs::oracle;
 use serde_json::json;
@@ -134,8 +134,73 @@ fn a_released_lock_returns_only_if_it_is_named() -> anyhow::Result<()> {
     }
     assert_eq!(expect(&member, 0, "get a/leader/abc")?, "");
     assert_has(
-        &expect(&member, 0, "undo a/leader/abc --deletes-only --revisions=5 --yes")?,
+        &expect(&member, 0, "undo --exact-key=a/leader/abc --deletes-only --revisions=5 --yes")?,
         "Restored 1 key",
     );
+    Ok(())
+}
+
+/// `undo KEY` once counted as `--exact-key`, and so did the commands that it printed.
+#[test]
+fn a_key_as_the_argument_takes_no_lock() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/job one --lease=abc; put a/job two --lease=def")?;
+    run_all(&member, "put a/leader one --lease=abc; del a/leader; put a/size 1; del a/size")?;
+
+    for command in [
+        "undo a/job --revisions=3 --force --yes",
+        "undo a/leader --revisions=5 --yes",
+        "undo a/leader --revisions=5 --deletes-only --yes",
+    ] {
+        assert_has(&expect(&member, 2, command)?, "--exact-key");
+    }
+    assert_eq!(commands(&search(&member, 0, "undo a/leader --dry-run")?), [""; 0]);
+
+    let found = search(&member, 0, "undo a/size --dry-run")?;
+    assert_has(&found, " a/size --revisions 7");
+    assert!(!found.contains("--exact-key"), "{found}");
+    expect(&member, 0, &commands(&found)[0])?;
+    assert_eq!(values(&member)?, "a/job two a/size 1");
+    Ok(())
+}
+
+#[test]
+fn a_lock_with_a_neutral_name_is_known_by_its_lease_or_its_handover() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/shard one --lease=abc; del a/shard; put a/shard two --lease=def")?;
+    run_all(&member, "put a/queue/0000000000000abc one --lease=abc")?;
+    run_all(&member, "put a/nodes/same one --lease=def; del a/nodes/same; put a/nodes/same new --lease=def")?;
+
+    // This service has restarted with another address.
+    with_client(&member, async |client| Ok(client.call(LeaseGrantRequest { id: 1, ttl: 1000 }).await?))?;
+    run_all(&member, "put a/nodes/web old --lease=1; lease revoke 1; put a/nodes/web new --lease=abc")?;
+    run_all(&member, "del a/ --prefix")?;
+
+    let found = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
+    assert_has(&expect(&member, 0, &found[0])?, "2 in a/: queue/0000000000000abc, shard");
+    assert_eq!(values(&member)?, "a/nodes/same new a/nodes/web new");
+    Ok(())
+}
+
+/// The oldest key wins such an election. Two keys that an undo had created in one revision both did.
+#[test]
+fn candidates_with_neutral_names_return_in_their_order_and_behind_a_successor() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/q/z one --lease=abc; put a/q/y two --lease=def; put a/q/x one --lease=abc")?;
+
+    for (deletion, successor, expected) in [(5, None, "z y x"), (9, Some("a/q/w"), "w z y x")] {
+        run_all(&member, "del a/ --prefix")?;
+        if let Some(key) = successor {
+            run_all(&member, &format!("put {key} two --lease=def"))?;
+        }
+        expect(&member, 0, &format!("undo --prefix=a/ --deletes-only --revisions={deletion} --yes"))?;
+
+        let candidates = RangeRequest { range_end: "a0".into(), ..client::Op::get("a/") };
+        let mut kvs = with_client(&member, async |client| Ok(client.call(candidates).await?.kvs))?;
+        kvs.sort_by_key(|kv| kv.create_revision);
+        kvs.dedup_by_key(|kv| kv.create_revision);
+        let names = Vec::from_iter(kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key[4..])));
+        assert_eq!(names.join(" "), expected);
+    }
     Ok(())
 }

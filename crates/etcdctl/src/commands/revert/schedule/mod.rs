@@ -5,6 +5,8 @@
 //!   resumes after it, and would never see the other objects.
 //! - No object is written before its owner, which would let the garbage collector delete it. Nor is a volume written
 //!   before its claim, which would release it.
+//! - Keys with different leases return in separate revisions, in the order in which they were created. They may be the
+//!   candidates of an election, which the oldest key wins, and two keys of one revision would both win.
 //! - Other keys are written in order, in as few transactions as a server accepts.
 
 mod object;
@@ -14,6 +16,7 @@ mod tests;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
+use client::proto::mvccpb::KeyValue;
 use history::{Keys, Scope, helm};
 use object::{Object, Phase};
 
@@ -50,6 +53,7 @@ impl Schedule {
                 None => changes.push(change.clone()),
             }
         }
+        changes.sort_by_key(|change| leased(change).map(|kv| kv.create_revision));
         let order = object::order(&mut objects);
 
         if fit_into_transaction(&unsorted) && have_distinct_resources(&objects) {
@@ -105,12 +109,22 @@ impl Schedule {
 pub fn fit_into_transaction<'a>(changes: impl IntoIterator<Item = &'a Change>) -> bool {
     let mut keys = 0;
     let mut bytes = 0;
-    for Change { key, then, .. } in changes {
+    let mut lease = None;
+    for change @ Change { key, then, .. } in changes {
+        if leased(change).is_some_and(|kv| *lease.get_or_insert(kv.lease) != kv.lease) {
+            return false;
+        }
+
         keys += 1;
         // The key counts twice, because it appears in both the transaction's comparison and its write.
         bytes += 2 * key.len() + then.as_ref().map_or(0, |then| then.value.len());
     }
     keys == 1 || (keys <= MAX_TXN_KEYS && bytes <= MAX_TXN_BYTES)
+}
+
+/// Returns the value to be written, if it has a lease.
+fn leased(change: &Change) -> Option<&KeyValue> {
+    change.then.as_ref().filter(|kv| kv.lease != 0)
 }
 
 /// Under an unknown key root, any two objects may be of the same resource.

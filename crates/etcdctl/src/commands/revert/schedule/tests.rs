@@ -1,4 +1,3 @@
-use client::proto::mvccpb::KeyValue;
 use history::Selection;
 use serde_json::json;
 

@@ -2,21 +2,23 @@
 
 use bytes::Bytes;
 use cli::parse::{self, Invocation, Outcome};
-use etcdutl::offline::selection::{EXACT_KEY, PREFIX};
+use etcdutl::offline::selection::{self, PREFIX};
+use history::{Query, Selector};
 
 use crate::commands::Run;
+use crate::failure::Failure;
 use crate::table::ROOT;
 
 const AMBIGUOUS: &str = "expected `KEY` or `KEY --prefix`. To select more, leave out the argument, and repeat \
     `--exact-key KEY` or `--prefix PREFIX`";
 
-/// Parses any command line of etcdctl. The key of these two commands becomes the value of a flag.
+/// Parses any command line of etcdctl. In `KEY --prefix`, the key becomes the value of that flag.
 pub fn parse(words: &[Bytes]) -> Outcome<Run> {
     let mut kept = Vec::new();
-    let mut flag = EXACT_KEY.name;
+    let mut is_prefix = false;
     for word in words {
         if word == "--prefix" && ends_after_key(&kept) {
-            flag = PREFIX.name;
+            is_prefix = true;
         } else {
             kept.push(word.clone());
         }
@@ -28,12 +30,20 @@ pub fn parse(words: &[Bytes]) -> Outcome<Run> {
             if invocation.args.len() > 1 || invocation.flags.is_given(PREFIX.name) {
                 return Outcome::Unknown(AMBIGUOUS.to_owned(), invocation.path);
             }
-            let key = invocation.args.remove(0);
-            invocation.flags.set(flag, &key).expect("the flag accepts any text");
+            if is_prefix {
+                let key = invocation.args.remove(0);
+                invocation.flags.set(PREFIX.name, &key).expect("the flag accepts any text");
+            }
             Outcome::Run(invocation)
         }
         outcome => outcome,
     }
+}
+
+/// Reads the selection and the period from a command line that [`parse`] has returned.
+pub fn query(Invocation { flags, args, .. }: &Invocation<Run>) -> Result<Query, Failure> {
+    let key = args.iter().cloned().map(Selector::Argument);
+    Ok(selection::query(flags, key.chain(selection::selectors(flags)).collect())?)
 }
 
 /// Returns whether the words include a key, and a flag can follow them.

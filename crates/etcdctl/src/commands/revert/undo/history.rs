@@ -23,7 +23,7 @@ pub static FLAGS: &[FlagSpec] = &[
 ];
 
 pub async fn history(session: &mut Session) -> Result<(), Failure> {
-    let query = selection::query(session.flags(), selection::selectors(session.flags()))?;
+    let query = super::arguments::query(&session.invocation)?;
     let mut sources = Sources::from_flags("history", session.flags())?;
     let (settings, client) = session.open().await?;
     let is_json = is_json(&settings)?;

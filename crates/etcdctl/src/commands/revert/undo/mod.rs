@@ -31,10 +31,10 @@ use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Sel
 use choice::Answer;
 use cli::progress::Watched;
 use cli::text::printable_json;
-use cli::{FlagSpec, Flags, Kind};
+use cli::{FlagSpec, Kind};
 use cluster::Cluster;
+use etcdutl::offline::history_output;
 use etcdutl::offline::history_report::choice_flags;
-use etcdutl::offline::{history_output, selection};
 use interruption::{interruption, unless_interrupted};
 use restoration::Restoration;
 use reversal::Reversal;
@@ -97,7 +97,7 @@ pub struct Undo {
 }
 
 pub async fn undo(session: &mut Session) -> Result<(), Failure> {
-    let query = query(session.flags())?;
+    let query = query(session)?;
     let consent = Consent::from_flags(session.flags())?;
     let sources = Sources::from_flags("undo", session.flags())?;
     let (settings, client) = session.open().await?;
@@ -124,8 +124,9 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
     undo.run().await
 }
 
-fn query(flags: &Flags) -> Result<Query, Failure> {
-    let query = selection::query(flags, selection::selectors(flags))?;
+fn query(session: &Session) -> Result<Query, Failure> {
+    let query = arguments::query(&session.invocation)?;
+    let flags = session.flags();
     let accepts_wal_values = flags.bool("accept-wal-values");
     let problem = match query.revisions {
         _ if accepts_wal_values && !flags.is_given("source-wal-dir") => {
