@@ -20,6 +20,8 @@ const ONE_START: [&str; 5] =
 /// The keys whose values may suit only one member, or name a file that the new folder lacks.
 const PER_MEMBER: [&str; 4] =
     ["wal-dir", "listen-client-http-urls", "distributed-tracing-instance-id", "PeerTLSInfo"];
+/// The values of `log-outputs` that are not files.
+const LOG_STREAMS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 
 /// The members of a cluster that have a folder.
 pub struct Others(Vec<Other>);
@@ -134,7 +136,16 @@ impl Others {
         !settings.is_empty()
             && !is_for_one_start(key)
             && !PER_MEMBER.contains(&key)
+            && !(key == "log-outputs" && self.may_have_own_log_file())
             && settings.iter().all(|setting| self.common(|other| setting.text(&other.config)).is_some())
+    }
+
+    /// A single member does not show whether the path of its log file suits another one.
+    fn may_have_own_log_file(&self) -> bool {
+        let [only] = &self.0[..] else { return false };
+        server_config::text(&only.config, "log-outputs")
+            .split(',')
+            .any(|output| !LOG_STREAMS.contains(&output))
     }
 
     fn common<T: PartialEq>(&self, value: impl Fn(&Other) -> T) -> Option<T> {

@@ -513,6 +513,40 @@ fn a_second_member_shares_no_path_or_address_with_the_first() {
 }
 
 #[test]
+fn a_second_member_does_not_get_the_log_file_of_the_first() {
+    for (outputs, expected) in
+        [("/log/m1.log", "default"), ("stderr, etcd.log", "default"), ("systemd/journal", "systemd/journal")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        cert("create", dir, &["--initial-cluster=m1=https://[fd00::1]:2380"]).unwrap();
+        add_lines(dir, "m1", &format!("log-outputs: [{outputs}]\n"));
+
+        let text = cert("add-member", dir, &["m2", CLUSTER]).unwrap();
+
+        assert_eq!(server_config::text(&settings(dir, "m2"), "log-outputs"), expected);
+        assert_eq!(text.contains("only one: log-outputs. Add"), outputs != expected, "{text}");
+    }
+}
+
+#[test]
+fn the_certificate_of_another_member_may_be_missing_but_not_damaged() {
+    let dir = created(&[]);
+    let certificate = dir.path().join("m1/member.crt");
+    let arguments = ["m3", &format!("{CLUSTER},m3=https://c:2380")];
+
+    let intact = fs::read_to_string(&certificate).unwrap();
+    for damaged in ["", &intact[..intact.len() / 2]] {
+        fs::write(&certificate, damaged).unwrap();
+        check_refused("add-member", dir.path(), &arguments, "m1/member.crt");
+    }
+
+    fs::remove_file(&certificate).unwrap();
+    cert("add-member", dir.path(), &arguments).unwrap();
+    assert_eq!(names(&dir.path().join("m3/member.crt")), ["c", "localhost", "127.0.0.1", "::1"]);
+}
+
+#[test]
 fn a_folder_that_finds_its_peers_without_a_list_is_not_rewritten() {
     let dir = created(&[]);
     for (key, value) in [
