@@ -171,6 +171,23 @@ fn a_member_that_only_its_peers_reach_is_unknown() {
     assert!(obstacles[0].text.ends_with("--allow-unknown=health"), "{obstacles:?}");
 }
 
+/// The reason was once that the member has no client URL.
+#[test]
+fn a_member_that_was_not_asked_says_why_whether_it_runs_or_not() {
+    for runs in [true, false] {
+        let mut observed = healthy_of(3);
+        observed.peers(if runs { &[] } else { &[[1, 3], [2, 3]] });
+        observed.endpoints.truncate(2);
+        observed.unasked = vec![observed.roster()[2].id];
+
+        let reason = match (observed.cluster().members.remove(2).contact, runs) {
+            (Contact::Hidden(reason), true) | (Contact::Silent(reason), false) => reason,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(reason, client::internal::CREDENTIALS_WITHHELD);
+    }
+}
+
 #[test]
 fn a_learner_is_no_part_of_the_remaining_quorum() {
     let mut observed = healthy_of(3);
