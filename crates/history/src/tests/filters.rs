@@ -2,6 +2,8 @@
 //!
 //! A snapshot has the same changes as the archive, but without users and times. Its copies once passed every filter.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::io::Read as _;
 use std::path::Path;
 
@@ -10,7 +12,7 @@ use backup::chunk::{Builder, Rules};
 use backup::full::Packed;
 use backup::layout::{FullName, Name};
 use backup::records::{self, Line, Manifest};
-use backup::store::{Missing, Store};
+use backup::store::Store;
 use bytes::Bytes;
 use proptest::prelude::*;
 use types::{ClusterId, CompatVersion, LogPosition, MemberId};
@@ -118,6 +120,8 @@ struct Cluster {
     /// The last entry in the archive.
     archived_index: u64,
     current: Snapshot,
+    /// The archives that were written, by their first index, their last index and their number of full backups.
+    archives: RefCell<HashMap<(u64, u64, usize), Archive>>,
     dir: tempfile::TempDir,
 }
 
@@ -159,7 +163,8 @@ impl Cluster {
         }
 
         let current = member.snapshot();
-        Self { member, changes, fulls, archived_index, current, dir: tempfile::tempdir().unwrap() }
+        let dir = tempfile::tempdir().unwrap();
+        Self { member, changes, fulls, archived_index, current, archives: RefCell::default(), dir }
     }
 
     /// The search reads a named archive, or else downloads the parts that it needs.
@@ -215,27 +220,28 @@ impl Cluster {
     /// Returns an archive with these full backups, and the entries from the first of them up to `last_index`.
     async fn archive(&self, fulls: &[(FullName, Snapshot)], last_index: u64) -> Archive {
         let first_index = fulls[0].0.index;
-        let dir = self.dir.path().join(format!("archive-{first_index}-{last_index}-{}", fulls.len()));
-        let is_written = dir.exists();
-        let store = Store::open(&format!("file://{}", dir.display()), Missing::Made, &|_| None).unwrap();
-
-        if !is_written {
-            let (archive, created) = ("0".repeat(32), time_of(0));
-            let line = Line { cluster: CLUSTER, parent: None, created, nonce: archive.clone() };
-            store.put(&Name::Line(TIMELINE), records::write(&line)).await.unwrap();
-            store
-                .put(&Name::Manifest, records::write(&Manifest { archive, cluster: CLUSTER, created }))
-                .await
-                .unwrap();
-
-            for (name, snapshot) in fulls {
-                upload(&store, *name, &snapshot.path).await;
-            }
-            for index in first_index + 1..=last_index {
-                self.upload_entry(&store, index).await;
-            }
+        let contents = (first_index, last_index, fulls.len());
+        if let Some(archive) = self.archives.borrow().get(&contents) {
+            return archive.clone();
         }
-        Archive::open(store, None).await.unwrap()
+
+        let store = Store::in_memory();
+        let (id, created) = ("0".repeat(32), time_of(0));
+        let line = Line { cluster: CLUSTER, parent: None, created, nonce: id.clone() };
+        store.put(&Name::Line(TIMELINE), records::write(&line)).await.unwrap();
+        let manifest = Manifest { archive: id, cluster: CLUSTER, created };
+        store.put(&Name::Manifest, records::write(&manifest)).await.unwrap();
+
+        for (name, snapshot) in fulls {
+            upload(&store, *name, &snapshot.path).await;
+        }
+        for index in first_index + 1..=last_index {
+            self.upload_entry(&store, index).await;
+        }
+
+        let archive = Archive::open(store, None).await.unwrap();
+        self.archives.borrow_mut().insert(contents, archive.clone());
+        archive
     }
 
     async fn upload_entry(&self, store: &Store, index: u64) {

@@ -11,7 +11,6 @@ use prost::Message as _;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
-use trial::wal_replay::open_temporary;
 use types::{CompatVersion, Entry, EntryKind, HardState};
 
 use crate::{Findings, Purpose, Query, Scope, Selection, Selector, Snapshot, Sources};
@@ -41,7 +40,9 @@ impl Member {
         let metadata = wal::format::encode_metadata(&wal::Metadata::default());
         let options = wal::Options { no_sync: true, segment_bytes: 1024 };
         let wal = wal::Wal::create(Arc::new(RealDisk), &dir.path().join("wal"), &metadata, options).unwrap();
-        let backend = open_temporary(&dir.path().join("db")).unwrap();
+        // With the usual memory map, the file would grow to 16 MiB, which every snapshot and restore would copy.
+        let options = backend::Options { no_sync: true, initial_map_bytes: 0, ..backend::Options::default() };
+        let backend = backend::Backend::open(Arc::new(RealDisk), &dir.path().join("db"), options).unwrap();
         let machine = Replayer::open(backend, Settings::offline(CompatVersion::V3_5)).unwrap();
 
         let mut member = Self {
