@@ -2,9 +2,11 @@
 //!
 //! After a login, a session uses that user's credentials. Before that, it uses the command line's credentials, unless
 //! other machines can reach the page. Passwords stay in this process's memory, because tokens expire and must be
-//! renewed. After a logout, it has no credentials at all.
+//! renewed. After a logout, it has no credentials at all. The printed URL would open a new session, so the first
+//! logout also ends the use of the command line's credentials in every session.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -64,6 +66,8 @@ pub struct Sessions {
     /// at startup.
     default_connection: OnceCell<Connection>,
     known: Mutex<HashMap<u64, Session>>,
+    /// Whether a logout has ended the use of `default_connection`.
+    is_default_ended: AtomicBool,
     /// When the authentication status was last checked.
     asked: Mutex<Option<Instant>>,
 }
@@ -99,6 +103,7 @@ impl Sessions {
             settings,
             default_connection: OnceCell::new(),
             known: Mutex::default(),
+            is_default_ended: AtomicBool::new(false),
             asked: Mutex::default(),
         }
     }
@@ -162,8 +167,12 @@ impl Sessions {
         Ok(())
     }
 
-    /// Logs the caller's session out, which ends the watches of all its tabs.
+    /// Logs out the caller's session, and all that use the command line's credentials. That ends their watches.
     pub fn logout(&self, caller: &Caller) {
+        if !self.settings.asks_who {
+            self.is_default_ended.store(true, Ordering::SeqCst);
+            self.known().retain(|_, session| !matches!(session.identity, Identity::NotLoggedIn));
+        }
         self.replace(caller, Identity::LoggedOut);
     }
 
@@ -191,7 +200,10 @@ impl Sessions {
     }
 
     fn identity(&self, caller: &Caller) -> Identity {
-        self.known().get(&caller.visitor).map(|session| session.identity.clone()).unwrap_or_default()
+        match self.known().get(&caller.visitor).map(|session| session.identity.clone()).unwrap_or_default() {
+            Identity::NotLoggedIn if self.is_default_ended.load(Ordering::SeqCst) => Identity::LoggedOut,
+            identity => identity,
+        }
     }
 
     fn replace(&self, caller: &Caller, identity: Identity) {

@@ -1,6 +1,7 @@
 //! Tests that the API of `etcdctl console` gives the same responses with retcd and with upstream etcd.
 
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
@@ -28,19 +29,30 @@ impl Tab {
     }
 
     fn open_to(member: &Member, read_only: bool, asks_who: bool) -> Self {
-        let page = Console::new(Settings {
-            access: doctor::gather::Access {
-                options: client::Options::new([member.client_url()]),
-                tls: client::tls::Settings::default(),
-                patience: doctor::gather::REQUEST_TIMEOUT,
-            },
-            patience: CALL_TIMEOUT,
-            read_only,
-            asks_who,
-            command: vec!["etcdctl".to_owned()],
-            advise: |_| None,
-        });
-        Self { page, caller: Caller { visitor: 1, tab: "a".to_owned() } }
+        Self::with(Settings { read_only, asks_who, ..settings(member) })
+    }
+
+    fn with(settings: Settings) -> Self {
+        Self { page: Console::new(settings), caller: Caller { visitor: 1, tab: "a".to_owned() } }
+    }
+
+    fn with_archive(self, url: &str, scratch_dir: &Path) -> anyhow::Result<Self> {
+        let archive = console::ArchiveSettings {
+            store: backup::store::Store::open(url, backup::store::Missing::Refused, &|_| None)?,
+            timeline: None,
+            scratch_dir: scratch_dir.to_owned(),
+            undo_flags: Vec::new(),
+        };
+        Ok(Self { page: self.page.with_archive(archive), ..self })
+    }
+
+    async fn search_archive(&self, query: Value) -> anyhow::Result<Value> {
+        let started = self.call("archive/start", query).await?;
+        let mut found = Value::Null;
+        while found.is_null() {
+            found = self.call("archive/poll", started.clone()).await?["found"].take();
+        }
+        Ok(found)
     }
 
     async fn call(&self, name: &str, input: Value) -> anyhow::Result<Value> {
@@ -68,6 +80,21 @@ impl Tab {
 
     async fn revision(&self) -> anyhow::Result<Value> {
         Ok(self.call("now", json!({})).await?["revision"].clone())
+    }
+}
+
+fn settings(member: &Member) -> Settings {
+    Settings {
+        access: doctor::gather::Access {
+            options: client::Options::new([member.client_url()]),
+            tls: client::tls::Settings::default(),
+            patience: doctor::gather::REQUEST_TIMEOUT,
+        },
+        patience: CALL_TIMEOUT,
+        read_only: false,
+        asks_who: false,
+        command: vec!["etcdctl".to_owned()],
+        advise: |_| None,
     }
 }
 
@@ -131,6 +158,79 @@ fn nobody_stays_logged_in_without_authentication() -> anyhow::Result<()> {
         })?;
     }
     Ok(())
+}
+
+/// The printed URL once gave the command line's credentials to a new browser session after a logout.
+#[test]
+fn a_logout_takes_the_command_lines_credentials_from_every_browser() -> anyhow::Result<()> {
+    let member = Member::start(&subject_as("3.7"), &["--bcrypt-cost=4"])?;
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
+    for words in ["user add root:secret", "auth enable"] {
+        ctl.run(&Vec::from_iter(words.split(' ')))?.success()?;
+    }
+
+    interop::block_on(async {
+        let mut settings = settings(&member);
+        settings.access.options.credentials =
+            client::Credentials::Password { name: "root".to_owned(), password: "secret".to_owned() };
+        let mut tab = Tab::with(settings);
+        let [leaving, open, logged_in, new] = [1, 2, 3, 4];
+
+        tab.caller.visitor = open;
+        tab.call("people", json!({})).await?;
+        tab.caller.visitor = logged_in;
+        tab.call("login", json!({ "name": "root", "password": "secret" })).await?;
+        tab.caller.visitor = leaving;
+        tab.call("logout", json!({})).await?;
+
+        for visitor in [leaving, open, new] {
+            tab.caller.visitor = visitor;
+            for name in ["people", "doctor"] {
+                assert_eq!(tab.refused(name, json!({})).await?, "login");
+            }
+        }
+        tab.caller.visitor = logged_in;
+        tab.call("people", json!({})).await?;
+        Ok(())
+    })
+}
+
+/// A shell cuts an argument at a zero byte, so the undo would select another key.
+#[test]
+fn the_archive_search_shows_no_command_for_a_key_with_a_zero_byte() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let url = format!("file://{}/archive", dir.path().display());
+    let mut member = Member::start(&subject_as("3.7"), &["--backup-url", &url])?;
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
+    ctl.run(&["backup", "now"])?.success()?;
+
+    let cases = [("zero\0byte", "plain", false), ("\0first", "plain", false), ("zero", "in\0value", true)];
+    interop::block_on(async {
+        let tab = Tab::open(&member, false);
+        for (key, value, _) in cases {
+            tab.put(key, value, &json!("0")).await?;
+            tab.call("change/delete", json!({ "key": key, "seen": tab.revision().await? })).await?;
+        }
+        anyhow::Ok(())
+    })?;
+    // A member uploads its last entries when it stops.
+    member.stop()?;
+    member.run()?;
+
+    interop::block_on(async {
+        let tab = Tab::open(&member, false).with_archive(&url, dir.path())?;
+        for (key, _, has_command) in cases {
+            let found = tab.search_archive(json!({ "key": key })).await?;
+            let suggestions = found["suggestions"].to_string();
+            assert_eq!(found["count"], 2, "{found}");
+            assert_eq!(suggestions.contains("--exact-key"), has_command, "{suggestions}");
+            assert_eq!(suggestions.contains("zero byte"), !has_command, "{suggestions}");
+        }
+
+        tab.call("change/restore", json!({ "key": "zero", "revision": "6", "seen": "0" })).await?;
+        assert_eq!(ctl.run(&["get", "zero", "--print-value-only"])?.success()?, "in\0value\n");
+        Ok(())
+    })
 }
 
 /// Command-line errors are reported before the console starts serving.
@@ -356,23 +456,11 @@ fn only_root_searches_the_archive_and_secrets_stay_hidden() -> anyhow::Result<()
     }
 
     interop::block_on(async {
-        let store = backup::store::Store::open(&url, backup::store::Missing::Refused, &|_| None)?;
-        let archive = console::ArchiveSettings {
-            store,
-            timeline: None,
-            scratch_dir: dir.path().to_owned(),
-            undo_flags: Vec::new(),
-        };
-        let mut tab = Tab::open_to(&member, false, true);
-        tab.page = tab.page.with_archive(archive);
+        let tab = Tab::open_to(&member, false, true).with_archive(&url, dir.path())?;
 
         tab.call("login", json!({ "name": "root", "password": "secret" })).await?;
         for reveal in [false, true] {
-            let started = tab.call("archive/start", json!({ "key": key, "reveal": reveal })).await?;
-            let mut found = Value::Null;
-            while found.is_null() {
-                found = tab.call("archive/poll", started.clone()).await?["found"].take();
-            }
+            let found = tab.search_archive(json!({ "key": key, "reveal": reveal })).await?;
             ensure!(found["count"] == 2 && found.to_string().contains("hunter2") == reveal, "{found}");
         }
         let restored = tab.call("change/restore", json!({ "key": key, "revision": "2", "seen": "0" })).await;
