@@ -18,7 +18,7 @@ let server;
 let shared;
 
 before(async () => {
-  [browser, member] = await Promise.all([launch(), startMember()]);
+  [browser, member] = await Promise.all([launch(), startMember("--unsafe-no-fsync")]);
   [server, shared] = await Promise.all([startConsole(member.url), newPage(browser)]);
 });
 
