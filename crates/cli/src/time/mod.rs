@@ -1,4 +1,4 @@
-//! Parses times as people type them, and as `date`, logs and backup tools print them.
+//! Parses times as people type them, and as `date` and logs print them. [`fields`] has the table of formats.
 //!
 //! An ambiguous time is rejected, because a restore to the wrong time loses data without an error.
 //! - A time zone or offset in the input is honoured. Without one, the time is local.
@@ -59,7 +59,9 @@ fn read(text: &str, now: &Zoned, unknown_local: Option<&str>) -> Result<Timestam
     if let Some(span) = span_ago(text) {
         return now.checked_add(span).map(|time| time.timestamp()).map_err(|_| ParseError::Malformed);
     }
-    let fields = Fields::scan(text)?;
+
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let fields = Fields::read(&text).ok_or(ParseError::Malformed)?;
     if let Some(name) = unknown_local.filter(|_| fields.offset.is_none() && fields.zone.is_none()) {
         return Err(ParseError::Unclear(format!("TZ={name} is not a time zone known on this machine")));
     }

@@ -35,26 +35,21 @@ fn a_zone_in_the_text_is_honoured() {
         "2026-12-20T10:42:07,000000000+01:00",
         "2026-12-20 10:42:07+01",
         "2026-12-20 15:12:07 +05:30",
-        "2026-12-20 11:42:07 UTC+2",
         "2026-12-20T10:42:07[Europe/Berlin]",
         "2026-12-20T10:42:07+01:00[Europe/Berlin]",
         "2026-12-20T09:42:07Z[Europe/Berlin]",
-        "2026-12-20 09:42:07 +0000 UTC m=+0.000123",
         "2026-12-20 03:42:07 -0600 CST",
-        "2026-12-20 12:42:07 +0300 +03",
         "Sun 2026-12-20 10:42:07 CET",
         "Sun Dec 20 09:42:07 UTC 2026",
         "Sun Dec 20 04:42:07 AM EST 2026",
         "Sun Dec 20 06:42:07 -03 2026",
         "Sun 20 Dec 2026 06:42:07 PM JST",
         "Sun Dec 20 10:42:07 2026 +0100",
+        "Sun 20 Dec 09:42:07 GMT 2026",
+        "2026-12-20 09:42:07.000 +0000 UTC",
         "Sun, 20 Dec 2026 09:42:07 GMT",
-        "Sun Dec 20 2026 10:42:07 GMT+0100 (Central European Standard Time)",
-        "December 20, 2026, 10:42:07 (UTC+01:00)",
-        "[20/Dec/2026:10:42:07 +0100]",
         "20261220T094207Z",
         "20261220T094207.000Z",
-        "2026-12-20T09-42-07Z",
         "@1797759727",
         "1797759727",
         "1797759727.000",
@@ -75,14 +70,8 @@ fn a_time_without_a_zone_is_local() {
         "2026-12-20 10:42:07",
         "2026-12-20 10:42:07,000",
         "2026/12/20 10:42:07",
-        "2026-12-20_10:42:07",
         "20.12.2026 10:42:07",
-        "12/20/2026, 10:42:07\u{202f}AM",
-        "20/12/2026 10:42:07",
         "Dec 20 10:42:07",
-        "I1220 10:42:07.000000",
-        "20261220104207",
-        "20261220-104207F",
     ] {
         assert_eq!(read_in("Europe/Berlin", text), "2026-12-20T09:42:07Z", "{text}");
     }
@@ -130,7 +119,6 @@ fn an_unclear_time_is_refused() {
     for (text, reason) in [
         ("2026-10-25 02:30", "write 2026-10-25T00:30:00Z or 2026-10-25T01:30:00Z"),
         ("2026-03-29 02:30", "skipped when daylight saving time begins"),
-        ("11/12/2026 10:42", "the order of day and month is ambiguous"),
         ("10:42 IST", "IST is ambiguous"),
         ("10:42 Europe/Atlantis", "not a known time zone"),
         ("2026-12-20T10:42:07+05:00[Europe/Berlin]", "does not match the time zone"),
@@ -147,6 +135,7 @@ fn an_unclear_time_is_refused() {
         "594482",
         "2026122010",
         "26-12-20 10:42",
+        "11/12/2026 10:42",
         "2026-02-30",
         "25:00",
         "13:00 PM",
@@ -164,6 +153,34 @@ fn an_unclear_time_is_refused() {
     }
 }
 
+/// `jiff` alone would read the mistyped ones.
+#[test]
+fn a_mistyped_time_or_another_format_is_refused_with_the_accepted_ones() {
+    let mistyped = ["10:42:7", "2026-12-110:42", "2026122T094207Z", "2.12.-2026 10:42", "10:42+010030"];
+    let others = [
+        "2026-12-20-1042",
+        "Dec 20 2026",
+        "10:42 +0100 Dec",
+        "2026-12-20 11:42:07 UTC+2",
+        "2026-12-20 09:42:07 +0000 UTC m=+0.000123",
+        "2026-12-20 12:42:07 +0300 +03",
+        "Sun Dec 20 2026 10:42:07 GMT+0100 (Central European Standard Time)",
+        "December 20, 2026, 10:42:07 (UTC+01:00)",
+        "[20/Dec/2026:10:42:07 +0100]",
+        "2026-12-20T09-42-07Z",
+        "2026-12-20_10:42:07",
+        "12/20/2026, 10:42:07\u{202f}AM",
+        "20/12/2026 10:42:07",
+        "I1220 10:42:07.000000",
+        "20261220104207",
+        "20261220-104207F",
+    ];
+
+    for text in mistyped.into_iter().chain(others) {
+        assert_eq!(millis(text), Err(format!("{text}: {FORMS}")));
+    }
+}
+
 proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(7), ..Config::default() })]
 
@@ -171,7 +188,7 @@ proptest! {
     fn a_printed_time_is_read_back(second in 1_000_000_000..2_000_000_000_i64, quarters in -48..=56_i32) {
         let time = Timestamp::from_second(second).unwrap();
         let zoned = time.to_zoned(fixed(quarters * 15).unwrap());
-        for format in ["%FT%T%:z", "%a, %d %b %Y %T %z", "%a %b %e %I:%M:%S %p %z %Y", "%d/%b/%Y:%T %z", "%Y%m%dT%H%M%S%z", "%s"] {
+        for format in ["%FT%T%:z", "%a, %d %b %Y %T %z", "%a %b %e %I:%M:%S %p %z %Y", "%a %e %b %T %:z %Y", "%Y%m%dT%H%M%S%z", "%s"] {
             let text = zoned.strftime(format).to_string();
             prop_assert_eq!(read_in("America/Lima", &text), time.to_string(), "{}", text);
         }

@@ -1,4 +1,6 @@
 //! Determines the time zone of the input, and converts a wall-clock time in that zone to an instant.
+//!
+//! `jiff` does not read abbreviations such as `CET`, which `date` prints.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -68,10 +70,11 @@ pub(super) fn choose<'a>(fields: &Fields<'a>, local: &TimeZone) -> Result<Zone<'
         return Ok(zone(fields.offset.map_or(Ok(local.clone()), fixed)?));
     };
     if name.contains('/') {
-        let unknown = |_| ParseError::Unclear(format!("{name} is not a known time zone"));
+        let unknown =
+            |_| ParseError::Unclear(format!("{name} is not a known time zone, such as Europe/Berlin"));
+        let named = TimeZone::get(name).map_err(unknown)?;
         // In `…Z[Europe/Berlin]`, the `Z` takes precedence: the time is in UTC, not in the named zone (RFC 9557).
-        let is_utc = fields.is_utc && fields.offset == Some(0);
-        return Ok(zone(if is_utc { TimeZone::UTC } else { TimeZone::get(name).map_err(unknown)? }));
+        return Ok(zone(if fields.is_utc { TimeZone::UTC } else { named }));
     }
     let known = ABBREVIATIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     match (known, fields.offset) {
