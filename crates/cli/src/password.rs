@@ -15,12 +15,11 @@ pub fn read_line(input: impl BufRead) -> io::Result<String> {
         return Err(crate::stdin::too_large(MAX_LINE_BYTES));
     }
 
-    // UTF-16 without a byte order mark can be valid UTF-8, with a zero beside each letter.
-    let Some(text) = str::from_utf8(&line).ok().filter(|text| !text.contains('\0')) else {
+    let Some(text) = textfile::without_mark(&line).and_then(|line| textfile::decode(line).text().ok()) else {
         let reason = "the input is not UTF-8 text (it may be UTF-16): save it as UTF-8";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     };
-    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']).to_owned())
+    Ok(text.trim_end_matches(['\n', '\r']).to_owned())
 }
 
 #[cfg(test)]

@@ -202,7 +202,7 @@ fn value_changes(config: &Config) -> Vec<Change> {
             );
         }
 
-        let public_key = option("pub-key=").and_then(|path| std::fs::read_to_string(path).ok());
+        let public_key = option("pub-key=").and_then(|path| textfile::read(path).ok());
         if public_key.is_some_and(|pem| pem.contains("BEGIN RSA PUBLIC KEY")) {
             require(
                 "auth-token",

@@ -6,6 +6,7 @@
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use textfile::{Decoded, Fault};
 
 use crate::der;
 
@@ -77,6 +78,8 @@ pub struct Text {
     pub broken: Vec<Broken>,
     /// The text before the first block, between any two, and after the last. Malformed blocks count too.
     pub gaps: Vec<Gap>,
+    /// Why the file is not text. That matters only if it lacks a block.
+    pub fault: Option<Fault>,
     /// A guess at the file's format, for the error message if it has no blocks.
     other: Other,
 }
@@ -96,7 +99,7 @@ enum Other {
 impl Text {
     /// Parses the contents of a file.
     pub fn read(file: &[u8]) -> Self {
-        let text = decode(file);
+        let Decoded { lossy: text, fault } = textfile::decode(file);
         let (mut blocks, mut broken) = (Vec::new(), Vec::new());
         let mut gaps = Vec::new();
         let (mut offset, mut line) = (0, 1);
@@ -116,7 +119,7 @@ impl Text {
             line = next_line;
         }
         gaps.push(Gap { line, text: text[offset..].to_owned() });
-        Self { blocks, broken, gaps, other: other(file, &text) }
+        Self { blocks, broken, gaps, fault, other: other(file, &text) }
     }
 
     /// Explains why the file does not contain the block that the caller needs. The text is meant to follow the file
@@ -153,26 +156,10 @@ impl Text {
             Other::Encoded => {
                 "it has an extra layer of base64 encoding, as in a Kubernetes Secret; decode it: base64 -d FILE > NEW"
             }
+            Other::Text if let Some(fault) = self.fault => return format!("it is not PEM text: {fault}"),
             Other::Text => "it has no line that begins with \"-----BEGIN\"",
         };
         text.to_owned()
-    }
-}
-
-/// Decodes the file as UTF-8 or UTF-16, depending on its first bytes. Invalid sequences become U+FFFD, which cannot be
-/// part of a valid block.
-fn decode(file: &[u8]) -> String {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match file {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [b'-', 0, ..] => wide(file, u16::from_le_bytes),
-        [0, b'-', ..] => wide(file, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
-        _ => String::from_utf8_lossy(file).into_owned(),
     }
 }
 
@@ -299,8 +286,7 @@ mod tests {
             format!("\u{feff}{PLAIN}").into_bytes(),
             [&[0xff, 0xfe][..], &wide(u16::to_le_bytes)].concat(),
             [&[0xfe, 0xff][..], &wide(u16::to_be_bytes)].concat(),
-            wide(u16::to_le_bytes),
-            wide(u16::to_be_bytes),
+            [PLAIN.as_bytes(), b"# gr\xfcn\n\0"].concat(),
             PLAIN.replace('\n', "\r\n").into_bytes(),
             PLAIN.replace('\n', "\r").into_bytes(),
             PLAIN.replace('\n', " ").into_bytes(),
@@ -376,6 +362,7 @@ mod tests {
             (&b""[..], "it is empty"),
             (b"\xef\xbb\xbf \r\n", "it is empty"),
             (b"# put it here", "no line that begins"),
+            (b"-\0-\0-\0-\0-\0B\0", "UTF-16 without a byte order mark"),
             (&[0x30, 5, 0x30, 3, 2, 1, 1], "certificate in binary form"),
             (&[0x30, 6, 2, 1, 0, 4, 1, 1], "key in binary form"),
             (&[0x30, 6, 2, 1, 3, 4, 1, 1], "PKCS #12"),

@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use keyfile::der::SEQUENCE;
 use keyfile::{Block, Text};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
@@ -117,6 +118,9 @@ pub(crate) fn for_each_list(
     let mut parts: Vec<&[u8]> =
         text.blocks.iter().filter(|block| is_list(block)).map(|block| &block.der[..]).collect();
     if parts.is_empty() {
+        if let Some(fault) = text.fault.filter(|_| bytes.first() != Some(&SEQUENCE)) {
+            return malformed(&format!("may be an unreadable list: {fault}"));
+        }
         parts.push(&bytes);
     } else if contains_der_list(&bytes) {
         return malformed("has lists in both PEM and DER; convert all of them to PEM");

@@ -18,7 +18,7 @@ use super::Failed;
 use super::cluster::setup_problem;
 use super::context::Operator;
 use super::members::Link;
-use super::secrets::{Missing, Then, api, issued, make_root_password, problem, read_own, value, write};
+use super::secrets::{Missing, Then, api, issued, make_root_password, pem, problem, read_own, write};
 use crate::api::{EtcdCluster, Issuer, Tls, names};
 use crate::objects::ca::{Ca, CaBundle, Members, Trust};
 use crate::objects::certificate::{Holder, Pair, Span, is_issued_by, is_valid_name, issue};
@@ -246,9 +246,9 @@ async fn read_provided_secret(
     cluster: &EtcdCluster,
     secret: &str,
 ) -> Result<(Pair, CaBundle), Missing> {
-    let certificate = value(operator, cluster, secret, "tls.crt").await?;
-    let key = value(operator, cluster, secret, "tls.key").await?;
-    let cas = CaBundle::read(&value(operator, cluster, secret, "ca.crt").await?);
+    let certificate = pem(operator, cluster, secret, "tls.crt").await?;
+    let key = pem(operator, cluster, secret, "tls.key").await?;
+    let cas = CaBundle::read(&pem(operator, cluster, secret, "ca.crt").await?);
     let wrong = |reason, text: &str| Err(problem(reason, format!("tls.crt of the Secret {secret} {text}")));
     let pair = Pair { certificate, key };
     match Span::of(&pair.certificate) {

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt as _};
+use textfile::Decoded;
 
 use super::Failed;
 pub use super::certificates::{Material, advance, prepare};
@@ -29,6 +30,8 @@ pub struct Known {
     /// Whether the operator created it for this cluster.
     is_owned: bool,
     contents: Contents,
+    /// The same values as bytes, for those that are files.
+    data: Arc<BTreeMap<String, ByteString>>,
 }
 
 /// The reason why an operation did not succeed: a failed request, or a problem that the user must fix.
@@ -132,12 +135,14 @@ async fn load(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Result<
         return Ok(Some(known));
     }
     let Some(secret) = api(operator, cluster).get_opt(name).await? else { return Ok(None) };
-    let text = |(key, value): (String, ByteString)| (key, String::from_utf8_lossy(&value.0).into_owned());
+    let text =
+        |(key, value): (&String, &ByteString)| (key.clone(), String::from_utf8_lossy(&value.0).into_owned());
     let known = Known {
         uid: secret.uid().unwrap_or_default(),
         version: secret.resource_version().unwrap_or_default(),
         is_owned: is_owned(&secret, cluster),
-        contents: Arc::new(secret.data.unwrap_or_default().into_iter().map(text).collect()),
+        contents: Arc::new(secret.data.iter().flatten().map(text).collect()),
+        data: Arc::new(secret.data.unwrap_or_default()),
     };
     operator.remember(&uid, |memory| memory.secrets.insert(name.to_owned(), known.clone()));
     Ok(Some(known))
@@ -171,14 +176,22 @@ pub async fn read_own(
     Ok(load(operator, cluster, name).await?.filter(|known| known.is_owned).map(|known| known.contents))
 }
 
-/// Returns one value of a user's Secret.
-pub async fn value(
+/// Returns the text of a PEM file in a user's Secret.
+pub async fn pem(
     operator: &Operator,
     cluster: &EtcdCluster,
     name: &str,
     key: &str,
 ) -> Result<String, Missing> {
-    Ok(value_with_version(operator, cluster, name, key).await?.0)
+    let known = load_with_key(operator, cluster, name, key).await?;
+    let Decoded { lossy, fault } = textfile::decode(&known.data[key].0);
+
+    match fault {
+        Some(fault) if !lossy.contains("-----BEGIN ") => {
+            Err(problem("SecretInvalid", format!("{key} of the Secret {name} is not PEM text: {fault}")))
+        }
+        _ => Ok(lossy),
+    }
 }
 
 /// Returns one value of a user's Secret, and the resource version that it was read from.
@@ -188,13 +201,24 @@ pub(super) async fn value_with_version(
     name: &str,
     key: &str,
 ) -> Result<(String, String), Missing> {
+    let known = load_with_key(operator, cluster, name, key).await?;
+    Ok((known.contents[key].clone(), known.version))
+}
+
+/// Returns a Secret that has a value for `key`.
+async fn load_with_key(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    name: &str,
+    key: &str,
+) -> Result<Known, Missing> {
     let Some(known) = load(operator, cluster, name).await? else {
         return Err(problem("SecretMissing", format!("There is no Secret {name}. Next: create it")));
     };
-    let Some(value) = known.contents.get(key).filter(|value| !value.is_empty()) else {
+    if known.contents.get(key).is_none_or(String::is_empty) {
         return Err(problem("SecretInvalid", format!("The Secret {name} has no {key}. Next: add it")));
-    };
-    Ok((value.clone(), known.version))
+    }
+    Ok(known)
 }
 
 /// What happens to a Secret when its cluster is deleted.
@@ -242,8 +266,13 @@ pub async fn write(
     };
     // Put the written Secret into the cache now, because the watch may report it only later.
     let version = written.resource_version().unwrap_or_default();
-    let known =
-        Known { uid: written.uid().unwrap_or_default(), version, is_owned: true, contents: Arc::new(data) };
+    let known = Known {
+        uid: written.uid().unwrap_or_default(),
+        version,
+        is_owned: true,
+        contents: Arc::new(data),
+        data: Arc::new(secret.data.unwrap_or_default()),
+    };
     let uid = cluster.uid().unwrap_or_default();
     operator.remember(&uid, |memory| memory.secrets.insert(name.to_owned(), known));
     Ok(())

@@ -587,6 +587,40 @@ fn part(server: &Server, name: &str, key: &str) -> String {
     String::from_utf8(bytes.0).expect("a text")
 }
 
+#[tokio::test]
+async fn certificates_are_read_as_windows_saves_them() {
+    use k8s_openapi::ByteString;
+    let reconciled = async |encode: fn(String) -> Vec<u8>| {
+        let mut given = certificates("given", "one");
+        for key in ["tls.crt", "tls.key", "ca.crt"] {
+            let file: ByteString = serde_json::from_value(given["data"][key].take()).expect("it exists");
+            let text = String::from_utf8(file.0).expect("a text").replace('\n', "\r\n");
+            given["data"][key] = json!(ByteString(encode(text)));
+        }
+
+        let server = server(json!({"tls": {"secret": "given"}}));
+        server.put("secrets", given);
+        reconcile_once(&server).await;
+        server
+    };
+
+    let readable: [fn(String) -> Vec<u8>; 3] = [
+        |text| format!("\u{feff}{text}").into_bytes(),
+        |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| [b"# gr\xfcn\n", text.as_bytes()].concat(),
+    ];
+    for encode in readable {
+        let server = reconciled(encode).await;
+        let (shown, trusted) =
+            (part(&server, "demo-member", "tls.crt"), part(&server, "demo-member", "ca.crt"));
+        assert!(is_issued_by(&shown, &trusted, "demo-1.demo-peers.shop.svc", std::time::SystemTime::now()));
+    }
+
+    let server = reconciled(|text| text.encode_utf16().flat_map(u16::to_le_bytes).collect()).await;
+    let status = server.all("etcdclusters")["demo"]["status"].to_string();
+    assert!(status.contains("UTF-16 without a byte order mark"), "{status}");
+}
+
 /// Members load a new certificate immediately, but trust a new CA only after a restart.
 #[tokio::test]
 async fn a_new_ca_is_trusted_before_its_certificate_is_presented() {

@@ -161,7 +161,7 @@ impl Identity {
     pub fn read_all(text: &str) -> Result<Vec<Self>, KeyFileError> {
         let mut keys = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
-            let line = line.trim_start_matches('\u{feff}').trim();
+            let line = line.trim();
             if !line.is_empty() && !line.starts_with('#') && !line.starts_with("AGE-PLUGIN-") {
                 keys.push(line.parse().map_err(|_| KeyFileError::of_line(line, number))?);
             }

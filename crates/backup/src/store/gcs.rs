@@ -51,11 +51,17 @@ fn with_key_file(
     builder: GoogleCloudStorageBuilder,
     path: String,
 ) -> Result<GoogleCloudStorageBuilder, OpenError> {
-    let text = settings.read_file(KEY_FILE, &path)?;
-    let text = text.trim_start_matches('\u{feff}');
-    let key: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
+    let bytes = settings.read_file(KEY_FILE, &path)?;
+    let text =
+        textfile::decode(&bytes).text().map_err(|fault| settings.invalid(format!("{path}: {fault}")))?;
+    let key: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+
     match key["type"].as_str() {
         Some("service_account") => Ok(builder.with_service_account_key(text)),
+        // `object_store` takes these credentials only from a file, which it reads itself.
+        Some("authorized_user") if text.as_bytes() != bytes => {
+            Err(settings.invalid(format!("{path}: save the file as UTF-8 without a byte order mark")))
+        }
         Some("authorized_user") => Ok(builder.with_application_credentials(path)),
         Some(other) => Err(settings.invalid(format!(
             "{path}: credentials of the type {other} are not supported; set {KEY_FILE} to a service account key, or on \

@@ -51,12 +51,18 @@ impl Settings<'_> {
     }
 
     /// Reads the file at `path`. `setting` is the name of the setting that holds the path, for the error message.
-    pub fn read_file(&self, setting: &str, path: &str) -> Result<String, OpenError> {
+    pub fn read_file(&self, setting: &str, path: &str) -> Result<Vec<u8>, OpenError> {
         // The error omits the path, because users sometimes set the variable to the content of a key file instead of
         // its path.
-        values::read_file(path).map_err(|error| {
+        values::read_bytes(path).map_err(|error| {
             self.invalid(format!("cannot read the file named by {setting}: {}", types::os_reason(&error)))
         })
+    }
+
+    /// Reads a token as `object_store` does, which sends it unchanged.
+    pub fn read_token(&self, setting: &str, path: &str) -> Result<String, OpenError> {
+        String::from_utf8(self.read_file(setting, path)?)
+            .map_err(|_| self.invalid(format!("the file named by {setting} is not UTF-8: save it as UTF-8")))
     }
 
     /// Creates the HTTP client. If the URL has `ca-file`, the client trusts only the CAs in that file. Otherwise it

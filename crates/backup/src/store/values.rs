@@ -110,11 +110,15 @@ pub(super) fn is_usable_url(url: &str) -> bool {
 
 /// Reads a small text file.
 pub(super) fn read_file(path: &str) -> io::Result<String> {
-    let mut text = String::new();
-    std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)?;
-    match text.len() as u64 > MAX_FILE_BYTES {
+    Ok(textfile::decode(&read_bytes(path)?).text()?)
+}
+
+pub(super) fn read_bytes(path: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    match bytes.len() as u64 > MAX_FILE_BYTES {
         true => Err(io::Error::other("the file is larger than 1 MiB")),
-        false => Ok(text),
+        false => Ok(bytes),
     }
 }
 

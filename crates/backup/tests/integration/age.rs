@@ -104,7 +104,7 @@ fn post_quantum_keys_work_beside_others() {
     let generated = include_str!("../golden/age-pq-key.txt");
     let public = generated.lines().find_map(|line| line.strip_prefix("# public key: ")).unwrap();
     let file = format!("\u{feff}{generated}AGE-PLUGIN-YUBIKEY-1QQQQ\n{KEY}\n").replace('\n', "\r\n");
-    let keys = Identity::read_all(&file).unwrap();
+    let keys = Identity::read_all(&textfile::decode(file.as_bytes()).text().unwrap()).unwrap();
     assert_eq!((keys.len(), keys[0].recipient().to_string()), (2, public.to_owned()));
     let recipients = [public.parse().unwrap(), keys[1].recipient()];
     for (chosen, other) in [(0..1, 1..2), (1..2, 0..1)] {

@@ -157,18 +157,11 @@ impl<R: BufRead> Lines<R> {
             self.number += 1;
             self.ended = line.last() != Some(&b'\n');
         }
-        let text = if self.number == 1 { without_mark(&line)? } else { &line[..] };
+        let text = if self.number == 1 { textfile::without_mark(&line) } else { Some(&line[..]) };
+        let text = text.ok_or_else(|| invalid("line 1: the input is UTF-16: save it as UTF-8"))?;
         let line = Line { number: self.number, text: text.trim_ascii().to_vec() };
         self.refuse_end(!line.text.is_empty() && self.end != End::OfFile)?;
         Ok((!line.text.is_empty()).then_some(line))
-    }
-}
-
-/// Removes a UTF-8 byte order mark from the first line, and rejects UTF-16.
-fn without_mark(line: &[u8]) -> Result<&[u8], Failure> {
-    match line {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("line 1: the input is UTF-16: save it as UTF-8")),
-        _ => Ok(line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line)),
     }
 }
 

@@ -172,6 +172,10 @@ fn unusable_credential_files_are_explained() {
     std::fs::write(path, "\u{feff}{\"type\": \"external_account\"}").unwrap();
     assert!(google(path).contains("credentials of the type external_account are not supported"));
     assert!(!google("{\"private_key\": \"SECRET\"}").contains("SECRET"));
+    std::fs::write(path, "\u{feff}{\"type\": \"authorized_user\"}").unwrap();
+    assert!(google(path).contains("without a byte order mark"));
+    std::fs::write(path, b"{\n\"gr\xfcn\"").unwrap();
+    assert!(google(path).contains("line 2: byte 0xfc is not UTF-8"));
     std::fs::write(path, "token\n").unwrap();
     assert!(google(path).contains("must name a JSON key file"));
     let pod = [

@@ -135,7 +135,7 @@ fn credentials_from_environment(settings: &Settings<'_>) -> Result<Option<Creden
     }
     let file = "AWS_WEB_IDENTITY_TOKEN_FILE";
     if let (Some(role), Some(path)) = (get("AWS_ROLE_ARN", Format::Ascii)?, get(file, Format::Text)?) {
-        if settings.read_file(file, &path)?.len() > MAX_SECRET_BYTES {
+        if settings.read_token(file, &path)?.len() > MAX_SECRET_BYTES {
             return Err(settings.invalid(format!("the file named by {file} is too large for a token")));
         }
         let mut credentials = vec![(Key::RoleArn, role), (Key::WebIdentityTokenFile, path)];
@@ -154,7 +154,7 @@ fn credentials_from_environment(settings: &Settings<'_>) -> Result<Option<Creden
     if let (Some(url), Some(path)) = (get(uri, Format::Ascii)?, get(file, Format::Text)?) {
         // `object_store` sends the content of the token file as an HTTP header without trimming it, so check that it is
         // a valid header value.
-        if http::HeaderValue::try_from(settings.read_file(file, &path)?).is_err() {
+        if http::HeaderValue::try_from(settings.read_token(file, &path)?).is_err() {
             return Err(settings.invalid(format!("the file named by {file} must not contain a line break")));
         }
         let url = settings.usable_url(url, uri)?;

@@ -29,7 +29,7 @@ pub fn read_identities(file: &str) -> Result<Vec<Identity>, Failure> {
         return Ok(Vec::new());
     }
     let invalid = |reason: String| Failure::arguments(format!("--identity {file}: {reason}"));
-    let text = fs::read_to_string(file).map_err(|error| invalid(os_reason(&error)))?;
+    let text = textfile::read(file).map_err(|error| invalid(os_reason(&error)))?;
     Identity::read_all(&text).map_err(|error| invalid(error.to_string()))
 }
 

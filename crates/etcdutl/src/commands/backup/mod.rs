@@ -74,7 +74,7 @@ fn open_with_key(url: &str, flags: &Flags) -> Result<Store, Refusal> {
     if file.is_empty() {
         return Ok(store);
     }
-    let text = std::fs::read_to_string(&file).map_err(refused("open", Path::new(&file)))?;
+    let text = textfile::read(&file).map_err(refused("open", Path::new(&file)))?;
     let keys =
         Identity::read_all(&text).map_err(|error| Reason::CannotDecrypt.with(format!("{file}: {error}")))?;
     Ok(store.with_identities(keys))

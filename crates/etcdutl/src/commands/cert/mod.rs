@@ -143,7 +143,7 @@ fn rewrite_member(
     let folder = dir.join(&member.name);
     let file = folder.join(CONFIG_FILE);
     let path = file.display().to_string();
-    let old = std::fs::read_to_string(&file).map_err(refused("read", &file))?;
+    let old = textfile::read(&file).map_err(refused("read", &file))?;
     let old_config = server_config::parse(&path, old.as_bytes())?;
     if let Some(key) = server_config::discovery_key(&old_config) {
         return Err(Failure::error(format!(

@@ -50,7 +50,7 @@ impl Others {
                 continue;
             }
 
-            let text = std::fs::read_to_string(&file).map_err(refused("read", &file))?;
+            let text = textfile::read(&file).map_err(refused("read", &file))?;
             let config = server_config::parse_as_written(&file.to_string_lossy(), text.as_bytes())?;
 
             // Its certificate may have been moved to its machine.
@@ -161,7 +161,7 @@ fn is_for_one_start(key: &str) -> bool {
 /// Splits YAML into its top-level keys, each with its lines.
 fn blocks(text: &str) -> Vec<(&str, String)> {
     let mut blocks: Vec<(&str, String)> = Vec::new();
-    let lines = text.trim_start_matches('\u{feff}').lines();
+    let lines = text.lines();
 
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#') && !line.starts_with("---")) {
         if line.starts_with(char::is_alphabetic) {
