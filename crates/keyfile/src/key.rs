@@ -1,19 +1,8 @@
-//! Determines the format and algorithm of a key from its DER encoding.
+//! Determines the algorithm of a key from its DER encoding.
 
 use std::fmt;
 
 use crate::der::{self, Element, INTEGER, OCTET_STRING, OID, SEQUENCE};
-
-/// The encoding of a private key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
-    /// PKCS #1, with the PEM label `RSA PRIVATE KEY`.
-    Pkcs1,
-    /// SEC 1, with the PEM label `EC PRIVATE KEY`.
-    Sec1,
-    /// PKCS #8, with the PEM label `PRIVATE KEY`.
-    Pkcs8,
-}
 
 /// The algorithm of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,51 +31,37 @@ impl fmt::Display for Kind {
 }
 
 /// A DER-encoded private key.
-#[derive(Clone, Copy)]
 pub struct PrivateKey<'k> {
-    /// The encoding of the key.
-    pub form: Form,
     pub der: &'k [u8],
-    /// The encoded fields that follow the version number. For PKCS #8, they start with the algorithm identifier. For
-    /// the other formats, they are the components of the key.
-    fields: &'k [u8],
+    /// The key's algorithm.
+    pub kind: Kind,
 }
 
 impl<'k> PrivateKey<'k> {
-    /// Detects the key's encoding from its structure, regardless of the PEM label. Returns `None` if `der` is not a
-    /// private key.
+    /// Reads PKCS #1, SEC 1 or PKCS #8, regardless of the PEM label. Returns `None` if `der` is not a private key.
     pub fn read(der: &'k [u8]) -> Option<Self> {
         let whole = der::expect(der, SEQUENCE)?;
         let version = der::expect(whole.content, INTEGER)?;
         let second = der::element(version.rest)?;
-        let form = match second.tag {
-            INTEGER => Form::Pkcs1,
-            OCTET_STRING => Form::Sec1,
-            SEQUENCE => Form::Pkcs8,
-            _ => return None,
-        };
-        Some(Self { form, der: whole.whole, fields: version.rest })
-    }
 
-    /// Returns the key's algorithm.
-    pub fn kind(&self) -> Kind {
-        match self.form {
-            Form::Pkcs1 => rsa(self.fields),
-            Form::Sec1 => {
-                let parameters =
-                    der::element(self.fields).and_then(|key| der::expect(key.rest, der::EXPLICIT_0));
+        let kind = match second.tag {
+            // PKCS #1
+            INTEGER => rsa(version.rest),
+            // SEC 1
+            OCTET_STRING => {
+                let parameters = der::expect(second.rest, der::EXPLICIT_0);
                 curve(parameters.and_then(|parameters| der::element(parameters.content)))
             }
-            Form::Pkcs8 => {
-                let modulus = |key: Element<'k>| {
-                    let key = der::expect(key.content, SEQUENCE)?;
-                    Some(rsa(der::expect(key.content, INTEGER)?.rest))
-                };
-                let algorithm = der::element(self.fields);
-                let inner = algorithm.and_then(|algorithm| der::expect(algorithm.rest, OCTET_STRING));
-                by_algorithm(algorithm, inner.and_then(modulus))
+            // PKCS #8
+            SEQUENCE => {
+                let inner = der::expect(second.rest, OCTET_STRING);
+                let key = inner.and_then(|inner| der::expect(inner.content, SEQUENCE));
+                let version = key.and_then(|key| der::expect(key.content, INTEGER));
+                by_algorithm(second, version.map(|version| rsa(version.rest)))
             }
-        }
+            _ => return None,
+        };
+        Some(Self { der: whole.whole, kind })
     }
 }
 
@@ -107,7 +82,7 @@ impl<'k> PublicKey<'k> {
             return Some(Self { kind: rsa(whole.content), key: whole.whole });
         }
         let key = der::bits(first.rest)?;
-        let kind = by_algorithm(Some(first), der::expect(key, SEQUENCE).map(|key| rsa(key.content)));
+        let kind = by_algorithm(first, der::expect(key, SEQUENCE).map(|key| rsa(key.content)));
         Some(Self { kind, key })
     }
 
@@ -134,8 +109,8 @@ fn rsa(fields: &[u8]) -> Kind {
     Kind::Rsa { bits: (modulus.len() - zeros) * 8 - first }
 }
 
-fn by_algorithm(algorithm: Option<Element<'_>>, rsa: Option<Kind>) -> Kind {
-    let Some(name) = algorithm.and_then(|algorithm| der::expect(algorithm.content, OID)) else {
+fn by_algorithm(algorithm: Element<'_>, rsa: Option<Kind>) -> Kind {
+    let Some(name) = der::expect(algorithm.content, OID) else {
         return Kind::Other("a key without an algorithm");
     };
     match name.content {
@@ -178,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_and_kinds_of_private_keys() {
+    fn kinds_of_private_keys() {
         let number = |value: u8| wrap(INTEGER, &[&[0, value]]);
         let pkcs1 = wrap(SEQUENCE, &[&number(0), &number(0x90), &number(3)]);
         let curve = wrap(OID, &[&P384]);
@@ -188,16 +163,16 @@ mod tests {
             let algorithm = wrap(SEQUENCE, &[&wrap(OID, &[name]), more]);
             wrap(SEQUENCE, &[&number(0), &algorithm, &wrap(OCTET_STRING, &[key])])
         };
-        for (key, form, kind) in [
-            (pkcs1.clone(), Form::Pkcs1, Kind::Rsa { bits: 8 }),
-            (sec1.clone(), Form::Sec1, Kind::Ec("P-384")),
-            (pkcs8(&RSA, &[5, 0], &pkcs1), Form::Pkcs8, Kind::Rsa { bits: 8 }),
-            (pkcs8(&EC, &curve, &sec1), Form::Pkcs8, Kind::Ec("P-384")),
-            (pkcs8(&[0x2b, 0x65, 0x70], &[], &[4, 1, 1]), Form::Pkcs8, Kind::Ed25519),
-            (pkcs8(&[0x2b, 0x65, 0x71], &[], &[4, 1, 1]), Form::Pkcs8, Kind::Other("an Ed448 key")),
+        for (key, kind) in [
+            (pkcs1.clone(), Kind::Rsa { bits: 8 }),
+            (sec1.clone(), Kind::Ec("P-384")),
+            (pkcs8(&RSA, &[5, 0], &pkcs1), Kind::Rsa { bits: 8 }),
+            (pkcs8(&EC, &curve, &sec1), Kind::Ec("P-384")),
+            (pkcs8(&[0x2b, 0x65, 0x70], &[], &[4, 1, 1]), Kind::Ed25519),
+            (pkcs8(&[0x2b, 0x65, 0x71], &[], &[4, 1, 1]), Kind::Other("an Ed448 key")),
         ] {
             let read = PrivateKey::read(&key).unwrap();
-            assert_eq!((read.form, read.kind()), (form, kind), "{key:02x?}");
+            assert_eq!(read.kind, kind, "{key:02x?}");
         }
     }
 

@@ -7,8 +7,10 @@
 //!
 //! This crate performs no cryptography and does not validate certificates.
 //!
-//! No library is used, because the parser must accept every file that Go accepts, and must say what is wrong with the
-//! others.
+//! The PEM reader of `rustls-pki-types` cannot replace [`Text`]. After a block without an END line, it loses the next,
+//! intact block, which Go reads. It also skips the indented blocks and OpenSSL labels with which members start, and does
+//! not say what it has skipped, which the check of a CRL file needs. `pkcs8` reads neither PKCS #1 nor SEC 1, which
+//! cfssl and kubeadm write.
 //!
 //! **Source**: RFC 7468 (PEM), RFC 5915 and 5208 (keys), RFC 8017 (RSA). Go's `encoding/pem` determines what is
 //! skipped.
@@ -19,6 +21,6 @@ pub mod der;
 mod key;
 mod pem;
 
-pub use key::{Form, Kind, PrivateKey, PublicKey};
+pub use key::{Kind, PrivateKey, PublicKey};
 pub use pem::Gap;
 pub use pem::{Block, Broken, Text};

@@ -1,4 +1,7 @@
 //! A cursor over DER elements. It rejects encodings that are valid in BER but not in the stricter DER.
+//!
+//! No library is used, because a member must accept exactly the certificates that Go accepts. `x509-parser` accepts BER,
+//! and the crate `der` refuses unknown tags even in the fields that Go skips.
 
 use keyfile::der::{self, BIT_STRING, INTEGER, OID};
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use keyfile::{Form, Kind, PrivateKey, Text};
+use keyfile::{Kind, PrivateKey, Text};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
@@ -206,13 +206,12 @@ fn read_key(path: &str, text: &Text, provider: &CryptoProvider) -> Result<Arc<dy
     let Some(key) = PrivateKey::read(&block.der) else {
         return failed(format!("contains invalid key data in the block at line {}", block.line));
     };
-    let der = key.der.to_vec();
-    let der = match key.form {
-        Form::Pkcs1 => PrivateKeyDer::Pkcs1(der.into()),
-        Form::Sec1 => PrivateKeyDer::Sec1(der.into()),
-        Form::Pkcs8 => PrivateKeyDer::Pkcs8(der.into()),
-    };
-    provider.key_provider.load_private_key(der).or_else(|_| failed(format!("is {}", unusable(&key.kind()))))
+
+    let der = PrivateKeyDer::try_from(key.der.to_vec()).ok();
+    match der.and_then(|der| provider.key_provider.load_private_key(der).ok()) {
+        Some(signer) => Ok(signer),
+        None => failed(format!("is {}", unusable(&key.kind))),
+    }
 }
 
 /// Describes a key that could not be loaded, and which keys are supported.

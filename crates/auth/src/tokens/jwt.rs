@@ -19,7 +19,7 @@ use aws_lc_rs::signature::{
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use keyfile::{Block, Form, Kind, PrivateKey, PublicKey, Text};
+use keyfile::{Block, Kind, PrivateKey, PublicKey, Text};
 use serde_json::{Value, json};
 use thiserror::Error;
 
@@ -312,14 +312,11 @@ fn read_private(method: SignMethod, file: &[u8]) -> Result<Signer, KeyError> {
     let Some(key) = PrivateKey::read(&block.der) else {
         return Err(refuse(format!("the PEM block {:?} does not contain a valid private key", block.label)));
     };
-    let kind = key.kind();
+    let kind = key.kind;
     check(method, &kind).map_err(refuse)?;
     let rejected = |_| refuse(format!("it is {kind}, but its data is damaged"));
     if let Some(encoding) = method.rsa() {
-        let pair = match key.form {
-            Form::Pkcs8 => RsaKeyPair::from_pkcs8(key.der),
-            Form::Pkcs1 | Form::Sec1 => RsaKeyPair::from_der(key.der),
-        };
+        let pair = RsaKeyPair::from_pkcs8(key.der).or_else(|_| RsaKeyPair::from_der(key.der));
         return Ok(Signer::Rsa(pair.map_err(rejected)?, encoding));
     }
     if let Some(algorithm) = method.ecdsa() {
