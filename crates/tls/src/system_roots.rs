@@ -1,5 +1,9 @@
 //! The root CAs of the operating system: those of the first readable bundle, and those in the certificate directories.
 //!
+//! `rustls-native-certs` is not used, because it trusts other CAs than etcd. If only one of `SSL_CERT_FILE` and
+//! `SSL_CERT_DIR` is set, it drops the defaults of both. If neither is set, it adds places that are not read here, such
+//! as `/etc/security/certificates`. Its PEM reader also loses CAs: see [`keyfile`].
+//!
 //! **Source**: Go's `crypto/x509/root_unix.go`.
 
 use std::collections::HashSet;
