@@ -1,4 +1,7 @@
 //! Cron schedules.
+//!
+//! `cronexpr` evaluates them, but refuses dialects such as `@daily` and `CRON_TZ=`, so they are rewritten for it. Members
+//! of 0.9.0 run with these dialects, and a member with an invalid schedule does not start.
 
 use std::fmt;
 use std::str::FromStr;
