@@ -41,7 +41,7 @@ const WAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const UNKNOWN_TERM: u64 = 0;
 
 /// Tracks the position in the archive, and builds the next chunk.
-pub struct Chunker {
+pub(crate) struct Chunker {
     pub timeline: u64,
     /// The last archived entry.
     pub stored: LogPosition,

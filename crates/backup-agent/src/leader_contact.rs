@@ -21,7 +21,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Sends ReadIndex requests and polls for their responses, without blocking.
-pub struct LeaderContact {
+pub(crate) struct LeaderContact {
     host: Arc<dyn Host>,
     /// When the unanswered request was sent, and its response.
     pending: Option<(Timestamp, oneshot::Receiver<()>)>,

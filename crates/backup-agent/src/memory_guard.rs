@@ -22,7 +22,7 @@ const MAX_BUFFER_BYTES: u64 = 96 << 20;
 /// The assumed compression ratio of log objects.
 const EXPANSION: u64 = 4;
 
-pub struct MemoryGuard {
+pub(crate) struct MemoryGuard {
     disk: Arc<dyn Disk>,
     /// `None` if the member has no memory limit.
     available: Option<u64>,

@@ -9,7 +9,7 @@ use backup::records::Unarchived;
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub struct Overdue {
+pub(crate) struct Overdue {
     /// The newest state that is due.
     due: Option<Unarchived>,
     /// An applied state that is not due yet, and when it was noted.

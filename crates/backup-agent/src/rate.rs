@@ -12,7 +12,7 @@ const MIN_WINDOW: Duration = Duration::from_secs(60);
 
 /// Recent values of the request counters.
 #[derive(Default)]
-pub struct Rate {
+pub(crate) struct Rate {
     samples: VecDeque<(Duration, Requests)>,
 }
 

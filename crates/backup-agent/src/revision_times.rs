@@ -12,7 +12,7 @@ const MAX_SAMPLES: usize = 1 << 17;
 
 /// The newest revision at each millisecond in which it changed, in ascending order.
 #[derive(Debug, Default)]
-pub struct RevisionTimes(VecDeque<(Moment, i64)>);
+pub(crate) struct RevisionTimes(VecDeque<(Moment, i64)>);
 
 impl RevisionTimes {
     pub fn record(&mut self, time: Moment, revision: i64) {

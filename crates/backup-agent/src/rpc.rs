@@ -40,7 +40,7 @@ pub type Pages = Sender<Result<BackupReadResponse, String>>;
 
 /// Receives the backup RPCs. It runs on the agent's supervisor thread, which never accesses the archive and so cannot
 /// hang.
-pub struct RpcServer {
+pub(crate) struct RpcServer {
     dispatcher: Dispatcher,
     calls: UnboundedReceiver<BackupCall>,
 }

@@ -28,7 +28,7 @@ pub trait Observer {
 impl Observer for () {}
 
 /// An observer of events only.
-pub struct OnEvent<'a>(pub &'a mut dyn FnMut(Event<'_>));
+pub(crate) struct OnEvent<'a>(pub &'a mut dyn FnMut(Event<'_>));
 
 impl Observer for OnEvent<'_> {
     fn notify(&mut self, event: Event<'_>) {

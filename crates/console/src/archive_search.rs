@@ -34,7 +34,7 @@ pub struct ArchiveSettings {
     pub undo_flags: Vec<String>,
 }
 
-pub struct ArchiveSearch {
+pub(crate) struct ArchiveSearch {
     settings: Arc<ArchiveSettings>,
     latest: Mutex<Option<Arc<Job>>>,
 }

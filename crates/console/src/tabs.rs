@@ -24,7 +24,7 @@ const MAX_CHANGES: usize = 200;
 const MAX_WATCHES: usize = 1_024;
 
 #[derive(Default)]
-pub struct Tabs(Mutex<HashMap<Caller, Tab>>);
+pub(crate) struct Tabs(Mutex<HashMap<Caller, Tab>>);
 
 struct Tab {
     events: mpsc::Sender<Event>,

@@ -11,7 +11,7 @@ use env::{Disk as _, File, LockKind, OpenMode};
 /// A locked temporary file that is removed on drop, unless it has been renamed.
 ///
 /// Without the lock, a second save would truncate the file, and the first would then report success for one with a gap.
-pub struct PartialFile {
+pub(crate) struct PartialFile {
     path: PathBuf,
     file: Arc<dyn File>,
 }

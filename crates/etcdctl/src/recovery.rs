@@ -7,7 +7,7 @@ use auth::recovery::{MAX_FILE_BYTES, file_named_in, password_in};
 use client::{Client, Error, Rpc};
 
 /// Calls that manage users and roles.
-pub trait ManageUsers {
+pub(crate) trait ManageUsers {
     /// Sends the request. If the member is in recovery mode, it rejects the request and names the file that holds its
     /// recovery password. If the current user can read that file, the request is repeated with the password.
     async fn manage<R: Rpc>(&self, request: R) -> Result<R::Response, Error>;

@@ -44,7 +44,7 @@ impl Format {
 type Sink<'a> = &'a mut dyn FnMut(&[u8], u64) -> Result<(), Failure>;
 
 /// A compressed snapshot file.
-pub struct Compressed {
+pub(crate) struct Compressed {
     path: PathBuf,
     file: Arc<dyn File>,
     format: Format,
@@ -157,7 +157,7 @@ impl Compressed {
 }
 
 /// A database to read: the given file or, if that is compressed, a temporary copy.
-pub struct Decompressed {
+pub(crate) struct Decompressed {
     pub path: PathBuf,
     /// The copy is an unnamed file, so it disappears even if the process is killed.
     _copy: Option<std::fs::File>,

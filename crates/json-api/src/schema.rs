@@ -21,7 +21,7 @@ pub struct MessageId(usize);
 
 /// All message and enum types.
 #[derive(Debug)]
-pub struct Schema {
+pub(crate) struct Schema {
     messages: Vec<MessageType>,
     enums: Vec<EnumType>,
     by_name: HashMap<String, usize>,

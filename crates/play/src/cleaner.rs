@@ -18,7 +18,7 @@ use crate::process::OWN_PROGRAM;
 pub const SUBCOMMAND: &str = "clean-up-after";
 
 /// The cleaner process for one directory.
-pub struct Cleaner {
+pub(crate) struct Cleaner {
     held: PipeWriter,
     child: Child,
 }

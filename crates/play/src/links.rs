@@ -103,7 +103,7 @@ struct Wire {
 
 /// The Raft messages that one member has sent to another.
 #[derive(Clone, Debug, Default)]
-pub struct SentMessages {
+pub(crate) struct SentMessages {
     /// The number of messages of each kind so far.
     pub words: BTreeMap<MessageKind, u64>,
     /// The time of the last heartbeat or append message. Both kinds reset the receiver's election timer.

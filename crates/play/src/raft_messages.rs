@@ -60,7 +60,7 @@ impl MessageKind {
 
 /// Decodes the messages on one connection.
 #[derive(Default)]
-pub struct StreamDecoder(Mutex<DecodeState>);
+pub(crate) struct StreamDecoder(Mutex<DecodeState>);
 
 #[derive(Default)]
 enum DecodeState {

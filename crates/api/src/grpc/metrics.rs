@@ -72,7 +72,7 @@ pub struct Handling {
 
 /// The gRPC counters of one worker thread.
 #[derive(Debug)]
-pub struct Shard {
+pub(crate) struct Shard {
     cells: Box<[[AtomicU64; CELLS]]>,
     /// The message bytes received and sent, for all methods together.
     bytes: [AtomicU64; 2],

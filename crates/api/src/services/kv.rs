@@ -467,7 +467,7 @@ fn unimplemented(text: &'static str) -> Error {
 
 /// A validated request that either has its response already or must be proposed to Raft.
 #[allow(clippy::large_enum_variant, reason = "the value is short-lived and is usually the large variant")]
-pub enum Begun<Res> {
+pub(crate) enum Begun<Res> {
     /// The request was answered without Raft.
     Answered(Res),
     Entry(pb::InternalRaftRequest),

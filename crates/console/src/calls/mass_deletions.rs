@@ -12,7 +12,7 @@ const MAX_PAUSE_REVISIONS: i64 = 10;
 const MAX_GROUPS: usize = 100;
 
 #[derive(Default)]
-pub struct MassDeletions {
+pub(crate) struct MassDeletions {
     /// Only the last one can be too small.
     groups: VecDeque<Group>,
     /// The revision that is being read.

@@ -7,7 +7,7 @@ const MAX_THREADS: usize = 16;
 
 /// One thread per usable core, including the calling thread.
 #[derive(Debug)]
-pub struct IndexThreads {
+pub(crate) struct IndexThreads {
     pub cores: usize,
 }
 

@@ -46,7 +46,7 @@ pub struct Condition {
 }
 
 #[derive(Default)]
-pub struct Attempts {
+pub(crate) struct Attempts {
     pub by_key: BTreeMap<Bytes, Vec<Attempt>>,
     /// The first entry.
     pub first: i64,

@@ -5,7 +5,7 @@ use telemetry::metrics::kinds::{Bounds, Histogram};
 
 /// Latencies by operation and success. An observation costs two additions and takes no lock.
 #[derive(Debug)]
-pub struct OperationHistograms {
+pub(crate) struct OperationHistograms {
     /// One pair of histograms per operation. Each pair holds failures first, then successes.
     cells: Box<[[Histogram; 2]]>,
 }

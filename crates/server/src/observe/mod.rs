@@ -19,7 +19,7 @@ use crate::otlp::Tracer;
 
 /// Logs and traces the gRPC calls on a member's listeners.
 #[derive(Debug)]
-pub struct CallObserver {
+pub(crate) struct CallObserver {
     slow_unary: Duration,
     tracer: Option<Arc<Tracer>>,
 }

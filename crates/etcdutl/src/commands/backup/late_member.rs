@@ -15,7 +15,7 @@ use super::rebuild::{Outcome, rebuild};
 use super::target::Choice;
 
 /// The running members of the cluster that a member is restored for.
-pub struct RunningMembers {
+pub(crate) struct RunningMembers {
     /// The point that they were restored to.
     point: Parent,
 }

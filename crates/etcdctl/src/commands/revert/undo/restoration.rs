@@ -17,7 +17,7 @@ use crate::failure::Failure;
 const MAX_FOLLOWED_KEYS: usize = 10_000;
 const MAX_FOLLOWED_BYTES: usize = 32 << 20;
 
-pub struct Restoration {
+pub(crate) struct Restoration {
     /// They include WAL entries if an unverified incident is chosen.
     revisions: Revisions,
     deletions: Deletions,

@@ -12,7 +12,7 @@ use crate::commands::revert::plan::{Outdated, Plan, Rules};
 use crate::commands::revert::{kubernetes, live};
 use crate::failure::Failure;
 
-pub struct Reversal {
+pub(crate) struct Reversal {
     revisions: Revisions,
     states: States,
     later: LaterHistory,

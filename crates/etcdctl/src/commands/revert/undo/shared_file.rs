@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The file that a path named when it was opened.
-pub struct SharedFile {
+pub(crate) struct SharedFile {
     pub path: PathBuf,
     file: File,
 }
