@@ -24,10 +24,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockRea
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{HeaderValue, Request, Response, Uri, header};
 use http_body_util::BodyExt as _;
-use http_body_util::combinators::MapErr;
-use hyper::body::Incoming;
+use http_body_util::combinators::{MapErr, MapFrame};
+use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
@@ -127,7 +128,8 @@ impl Connection {
     }
 }
 
-pub(crate) type ResponseBody = MapErr<Incoming, fn(hyper::Error) -> Status>;
+pub(crate) type ResponseBody =
+    MapErr<MapFrame<Incoming, fn(Frame<Bytes>) -> Frame<Bytes>>, fn(hyper::Error) -> Status>;
 
 impl tower::Service<Request<Body>> for Connection {
     type Response = Response<ResponseBody>;
@@ -156,10 +158,14 @@ impl tower::Service<Request<Body>> for Connection {
         let has_responded = self.has_responded.clone();
         Box::pin(async move {
             match response.await {
-                Ok(response) => {
+                Ok(mut response) => {
                     has_responded.store(true, Ordering::Relaxed);
                     http_status::check(&response)?;
-                    Ok(response.map(|body| body.map_err(body_error as fn(_) -> _)))
+
+                    response.headers_mut().remove(Status::GRPC_STATUS_DETAILS);
+                    Ok(response.map(|body| {
+                        body.map_frame(without_details as fn(_) -> _).map_err(body_error as fn(_) -> _)
+                    }))
                 }
                 Err(mut error) => Err(match error.take_message() {
                     Some(_) => Status::unavailable(NOT_SENT),
@@ -168,6 +174,14 @@ impl tower::Service<Request<Body>> for Connection {
             }
         })
     }
+}
+
+/// etcd sends no details with a status, and tonic 0.14 panics if those of another server are not base64.
+fn without_details(mut frame: Frame<Bytes>) -> Frame<Bytes> {
+    if let Some(trailers) = frame.trailers_mut() {
+        trailers.remove(Status::GRPC_STATUS_DETAILS);
+    }
+    frame
 }
 
 /// Converts a transport error into a status. A request counts as not sent only if a GOAWAY excludes it.

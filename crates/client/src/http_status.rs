@@ -38,6 +38,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use http::HeaderMap;
+    use http_body_util::BodyExt as _;
     use hyper_util::rt::{TokioExecutor, TokioIo};
 
     use super::*;
@@ -61,8 +63,34 @@ mod tests {
         let (near, far) = tokio::io::duplex(1 << 16);
         let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         tokio::spawn(server.serve_connection(TokioIo::new(far), service));
+        (client_over(near).await, requests)
+    }
+
+    async fn client_over(stream: tokio::io::DuplexStream) -> Client {
         let options = Options { max_send_bytes: 1024, max_receive_bytes: 1024, ..Options::new(["m"]) };
-        (Client::new(options, Pool::over(vec![near]).await), requests)
+        Client::new(options, Pool::over(vec![stream]).await)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn malformed_details_of_a_status_are_ignored() {
+        for is_in_trailers in [false, true] {
+            let service = hyper::service::service_fn(move |_| {
+                let mut status = Status::not_found("gone").into_http::<()>().into_parts().0.headers;
+                status.insert(Status::GRPC_STATUS_DETAILS, "not base64!".parse().unwrap());
+                let (headers, trailers) =
+                    if is_in_trailers { (HeaderMap::new(), Some(Ok(status))) } else { (status, None) };
+
+                let mut response = Response::new(String::new().with_trailers(std::future::ready(trailers)));
+                *response.headers_mut() = headers;
+                std::future::ready(Ok::<_, Infallible>(response))
+            });
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            tokio::spawn(server.serve_connection(TokioIo::new(far), service));
+
+            let error = client_over(near).await.kv().put("k", "v").await.unwrap_err();
+            assert_eq!(error.code(), Some(Code::NotFound), "{error}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,8 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use http::{HeaderName, HeaderValue, Uri};
+use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
+use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
 use opentelemetry::KeyValue;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -20,9 +21,11 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Extensions, Request, Status};
+use tower::ServiceExt as _;
 
 /// The timeout for one export attempt, and the period during which a failed batch is retried.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -115,10 +118,28 @@ impl Collector {
         };
 
         let request = Request::from_parts(self.target.metadata(), Extensions::new(), message);
-        TraceServiceClient::new(channel.clone()).export(request).await?;
+        TraceServiceClient::new(channel.clone().map_response(decodable)).export(request).await?;
         *self.connection.lock() = Some(channel);
         Ok(())
     }
+}
+
+/// Removes what tonic 0.14 cannot decode. It panics on status details that are not base64, which would abort the member. It
+/// also takes a proxy's error page for a message, and then ignores the HTTP status.
+fn decodable(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().remove(Status::GRPC_STATUS_DETAILS);
+    if response.status() != StatusCode::OK {
+        return response.map(|_| Body::empty());
+    }
+
+    response.map(|body| {
+        Body::new(body.map_frame(|mut frame| {
+            if let Some(trailers) = frame.trailers_mut() {
+                trailers.remove(Status::GRPC_STATUS_DETAILS);
+            }
+            frame
+        }))
+    })
 }
 
 /// A status has a source if the connection failed. `ResourceExhausted` is permanent, because it can mean that the batch is too
@@ -186,9 +207,24 @@ mod tests {
 
     use super::*;
 
-    /// Closes the first connection. On the second one, accepts one batch and rejects the next.
+    /// Closes the first connection, and sends an error page on the second. On the third, accepts one batch and rejects the next.
+    /// The details of each status are malformed.
     async fn serve(listener: TcpListener) {
         drop(listener.accept().await.unwrap());
+        let details = || Field::new("grpc-status-details-bin", "not base64!");
+
+        let (socket, _) = listener.accept().await.unwrap();
+        spawn_local(async move {
+            let mut proxy = http2::server::Connection::new(socket, &[], http2::Config::default());
+            while let Some(mut request) = poll_fn(|cx| proxy.poll_accept(cx)).await {
+                spawn_local(async move {
+                    while request.body.data().await.is_some() {}
+                    request.respond.send_head(&Rc::new(Head::response(503).with(details())), false).unwrap();
+                    request.respond.send_data("<html>".into(), true).unwrap();
+                });
+            }
+        });
+
         let (socket, _) = listener.accept().await.unwrap();
         let mut connection = http2::server::Connection::new(socket, &[], http2::Config::default());
 
@@ -202,7 +238,8 @@ mod tests {
                 let head = Head::response(200).with(Field::new("content-type", "application/grpc"));
                 let trailers = Head::trailers()
                     .with(Field::new("grpc-status", code))
-                    .with(Field::new("grpc-message", "full"));
+                    .with(Field::new("grpc-message", "full"))
+                    .with(details());
                 let empty_message = vec![0; 5].into();
                 request.respond.send_all(&Rc::new(head), empty_message, &Rc::new(trailers)).unwrap();
             });
@@ -210,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_connection_is_retried_and_a_rejection_is_not() {
+    async fn a_lost_connection_or_an_error_page_is_retried_and_a_rejection_is_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let headers =
