@@ -24,6 +24,9 @@ const FORMATS: &[(&str, &[&str])] = &[
     ("%a %-d %b ", CLOCKS),
     ("%a %-d %b %Y ", CLOCKS),
     ("%a, %-d %b %Y ", CLOCKS),
+    ("%A %-d %B %Y ", CLOCKS),
+    ("%A, %-d %B, %Y ", CLOCKS),
+    ("%A, %B %-d, %Y ", &["%p%-I:%M:%S"]),
     // syslog and systemd.
     ("%b %-d ", CLOCKS),
     ("%a %Y-%m-%d ", CLOCKS),
