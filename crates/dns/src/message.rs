@@ -61,6 +61,8 @@ pub fn question(id: u16, name: &str, kind: u16) -> Option<Vec<u8>> {
     query.build_bytes_vec().ok()
 }
 
+const RESERVED_FLAG: u8 = 0x40;
+
 /// Decodes the response to `query`.
 pub fn read(bytes: &[u8], query: &[u8]) -> Result<Answer, Malformed> {
     // Hide the sections that are not needed by setting their counts to zero, so that a damaged record there is ignored, as
@@ -69,6 +71,8 @@ pub fn read(bytes: &[u8], query: &[u8]) -> Result<Answer, Malformed> {
     let mut bytes = bytes.to_vec();
     let unused_counts = if is_truncated { 6..12 } else { 8..12 };
     bytes.get_mut(unused_counts).ok_or(Malformed)?.fill(0);
+    // Go ignores the reserved flag too, but the library rejects it.
+    bytes[3] &= !RESERVED_FLAG;
 
     let response = Packet::parse(&bytes).map_err(|_| Malformed)?;
     if !responds_to(&response, &Packet::parse(query).map_err(|_| Malformed)?) {
@@ -154,6 +158,7 @@ mod tests {
         ] {
             let mut response = [&query[..], &[0xc0, 12, 0]].concat();
             response[2] = flags;
+            response[3] = RESERVED_FLAG;
             response[count_at] = 1;
             assert_eq!(read(&response, &query), expected, "{flags:x} {count_at}");
         }
