@@ -50,7 +50,7 @@ impl Scope {
 
 pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {
     if scope.singles_out(&deletion.key) {
-        let is_lock = deletion.before.is_lock || scope.is_any_of(&deletion.key, &["leases"]);
+        let is_lock = deletion.may_be_lock() || scope.is_any_of(&deletion.key, &["leases"]);
         return is_lock && !scope.names(&deletion.key);
     }
 
@@ -64,7 +64,7 @@ fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
     let is_transient = (deletion.before.object.is_some() || !deletion.has_value())
         && scope.is_any_of(&deletion.key, &TRANSIENT);
     // Even after an accident, another client may have taken a lock since.
-    is_transient || deletion.before.is_lock || (deletion.request.has_expired && !scope.includes_expired)
+    is_transient || deletion.may_be_lock() || (deletion.request.has_expired && !scope.includes_expired)
 }
 
 fn may_lose_volume(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {

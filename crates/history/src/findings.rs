@@ -152,7 +152,7 @@ impl Findings {
 
         if row.changes.iter().any(|change| self.deletions.scope.roots.locate(&change.key).is_some()) {
             return Some(Suggestion::Withheld(
-                "To reverse a change to an object, select it with --exact-key, and preview an undo of --revisions from \
+                "To reverse a change to an object, select it with --single-key, and preview an undo of --revisions from \
                  that change to the object's last status update."
                     .to_owned(),
             ));

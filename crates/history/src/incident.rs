@@ -273,7 +273,7 @@ impl Deletions {
     }
 
     fn may_begin_by(&self, Run { first, keys, .. }: &Run<'_>, journal: &Journal) -> Option<i64> {
-        let is_found = |selector: &Selector| matches!(selector, Selector::Key(key) | Selector::Argument(key) if keys.contains(key) && !self.scope.is_container(key));
+        let is_found = |selector: &Selector| matches!(selector, Selector::Key(key) | Selector::Single(key) if keys.contains(key) && !self.scope.is_container(key));
         if first.is_in_gap || first.is_unverified() {
             None
         } else if first.lacks_beginning() {

@@ -57,12 +57,17 @@ impl Deletions {
         for member in run.members.iter().filter(|member| !self.is_deleted_with_origin(member)) {
             if !self.selectors_of(&member.key).any(|selector| used.contains(&selector)) {
                 let wide = self.wide_selectors(&member.key).into_iter().find(|wide| !is_too_wide(wide));
-                let selector = wide.unwrap_or_else(|| Selector::Key(member.key.clone()));
+                let selector = wide.unwrap_or_else(|| self.selector_of_only(&member.key));
                 used.insert(selector.clone());
                 selectors.push(selector);
             }
         }
         Selection(selectors)
+    }
+
+    /// Repeats the user's own `--exact-key`, but never adds one.
+    fn selector_of_only(&self, key: &Bytes) -> Selector {
+        if self.scope.names(key) { Selector::Key(key.clone()) } else { Selector::Single(key.clone()) }
     }
 
     /// Selecting a Namespace or a CRD also selects what was deleted with it.

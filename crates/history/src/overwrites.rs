@@ -39,7 +39,7 @@ impl Overwrites {
     /// No argument of a command can name a key with a zero byte, so those are left out.
     pub fn selections(&self) -> Vec<Selection> {
         let keys =
-            Vec::from_iter(self.keys.iter().filter(|key| !key.contains(&0)).cloned().map(Selector::Key));
+            Vec::from_iter(self.keys.iter().filter(|key| !key.contains(&0)).cloned().map(Selector::Single));
         keys.chunks(MAX_COMMAND_KEYS).map(|keys| Selection(keys.to_vec())).collect()
     }
 }

@@ -19,23 +19,31 @@ pub struct Scope {
     pub roots: Roots,
     /// Whether keys that were deleted with their lease are wanted back.
     pub includes_expired: bool,
+    /// Whether a search also follows the keys that may be [rivals](Self::may_be_rival) of a selected one.
+    pub follows_rivals: bool,
 }
 
 impl Scope {
     pub fn new(selection: Selection) -> Self {
-        Self { selection, roots: Roots::default(), includes_expired: false }
+        Self { selection, roots: Roots::default(), includes_expired: false, follows_rivals: false }
     }
 
     pub fn selects(&self, key: &[u8]) -> bool {
         self.selection.0.iter().any(|selector| selector.contains_under(&self.roots, key))
     }
 
-    /// Returns whether the key is selected, or would be deleted with a selected Namespace or CRD.
+    /// Returns whether the key is selected, is a rival, or would be deleted with a selected Namespace or CRD.
     pub(crate) fn follows(&self, key: &[u8]) -> bool {
         let is_contained = |object: Location<'_>| {
             !object.is_event() && object.container_keys().any(|key| self.selects(key.as_bytes()))
         };
-        self.selects(key) || self.roots.locate(key).is_some_and(is_contained)
+        self.selects(key) || self.roots.locate(key).is_some_and(is_contained) || self.may_be_rival(key)
+    }
+
+    /// Returns whether the key shares its folder with a single selected key. Both may be candidates of one election.
+    pub fn may_be_rival(&self, key: &[u8]) -> bool {
+        let shares_folder = |selector: &Selector| matches!(selector, Selector::Single(single) if folder(single) == folder(key));
+        self.follows_rivals && self.roots.locate(key).is_none() && self.selection.0.iter().any(shares_folder)
     }
 
     /// Returns whether the user has named this key with `--exact-key`, which alone allows a change to a lock.
@@ -45,7 +53,7 @@ impl Scope {
 
     /// Returns whether the user has asked for exactly this key, in any way.
     pub fn singles_out(&self, key: &[u8]) -> bool {
-        let is_key = |selector: &Selector| matches!(selector, Selector::Argument(named) if named == key);
+        let is_key = |selector: &Selector| matches!(selector, Selector::Single(named) if named == key);
         self.names(key) || self.selection.0.iter().any(is_key)
     }
 
@@ -77,7 +85,7 @@ impl Scope {
             Selection::new(vec![Selector::Namespace(object.name.to_owned().into())]).ok()?
         } else {
             Selection(vec![
-                Selector::Key(key.to_vec().into()),
+                Selector::Single(key.to_vec().into()),
                 Selector::Prefix(object.custom_resource_prefix()?.into()),
             ])
         };
@@ -117,6 +125,11 @@ impl Scope {
         });
         lines.chain((rest > 0).then(|| format!("{rest} in other folders, which --keys lists"))).collect()
     }
+}
+
+/// Returns the key up to its last slash.
+pub fn folder(key: &[u8]) -> &[u8] {
+    &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
 fn top_folder(key: &[u8]) -> &[u8] {

@@ -8,9 +8,10 @@ use kubeobject::{ROOTS, Roots};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Selector {
+    /// A key that may be changed even if it is a lock. Only the user's own `undo --exact-key` selects a key like this.
     Key(Bytes),
-    /// A key that is the argument of a command. Unlike [`Self::Key`], it does not allow a change to a lock.
-    Argument(Bytes),
+    /// A key that is left alone if it is a lock.
+    Single(Bytes),
     /// An empty prefix selects all keys.
     Prefix(Bytes),
     /// A Kubernetes Namespace and the objects in it, without Events.
@@ -28,7 +29,7 @@ impl Selector {
 
     pub(crate) fn contains_under(&self, roots: &Roots, key: &[u8]) -> bool {
         match self {
-            Self::Key(wanted) | Self::Argument(wanted) => wanted == key,
+            Self::Key(wanted) | Self::Single(wanted) => wanted == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Namespace(wanted) => roots.locate(key).is_some_and(|object| {
                 let namespace = if object.is_namespace() { Some(object.name) } else { object.namespace };
@@ -40,7 +41,7 @@ impl Selector {
     /// Returns ranges that include all selected keys, as the `key` and `range_end` of a request.
     pub fn ranges(&self) -> Vec<(Bytes, Bytes)> {
         match self {
-            Self::Key(key) | Self::Argument(key) => vec![(key.clone(), Bytes::new())],
+            Self::Key(key) | Self::Single(key) => vec![(key.clone(), Bytes::new())],
             Self::Prefix(prefix) => vec![prefix_range(prefix)],
             Self::Namespace(_) => ROOTS.map(|root| prefix_range(root.as_bytes())).into(),
         }
@@ -49,7 +50,8 @@ impl Selector {
     /// Returns the flag and the value that select the same keys. The value is empty if the flag takes none.
     pub fn flag(&self) -> (&'static str, &Bytes) {
         match self {
-            Self::Key(key) | Self::Argument(key) => ("--exact-key", key),
+            Self::Key(key) => ("--exact-key", key),
+            Self::Single(key) => ("--single-key", key),
             Self::Prefix(prefix) if prefix.is_empty() => ("--all-keys", prefix),
             Self::Prefix(prefix) => ("--prefix", prefix),
             Self::Namespace(name) => ("--kube-namespace", name),
@@ -71,7 +73,7 @@ impl Selection {
     /// Refuses an empty selection, and empty values. Those usually come from an unset variable.
     pub fn new(selectors: Vec<Selector>) -> Result<Self, String> {
         if selectors.is_empty() {
-            return Err("select keys with --exact-key, --prefix, --kube-namespace or --all-keys".to_owned());
+            return Err("select keys with --single-key, --prefix, --kube-namespace or --all-keys".to_owned());
         }
 
         let is_label = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');

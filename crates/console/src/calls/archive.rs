@@ -46,7 +46,7 @@ pub async fn call(
     match name {
         "start" => {
             let Start { key, prefix, deletions, everything, reveal } = read(input)?;
-            let selector = if prefix { Selector::Prefix(key.0) } else { Selector::Key(key.0) };
+            let selector = if prefix { Selector::Prefix(key.0) } else { Selector::Single(key.0) };
             let query = Query {
                 selection: Selection::new(vec![selector])
                     .map_err(|_| Refusal::new("input", "Enter a prefix to search the archive."))?,

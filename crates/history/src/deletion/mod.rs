@@ -7,7 +7,9 @@
 mod finder;
 mod origins;
 mod position;
+mod rivals;
 
+use std::cmp::Reverse;
 use std::io;
 
 use backup::Moment;
@@ -15,7 +17,7 @@ use bytes::Bytes;
 pub(crate) use finder::find_deletions;
 use kubeobject::Lifecycle;
 pub use origins::Deletions;
-pub use position::{Position, Sequence};
+pub use position::{Position, Seniority, Sequence};
 use proto::mvccpb::KeyValue;
 
 use crate::area::Area;
@@ -52,9 +54,10 @@ pub struct Before {
     /// It is terminating if no source has the beginning of the deletion.
     pub object: Option<Lifecycle>,
     pub identity: Option<u32>,
-    pub is_lock: bool,
+    is_lock: bool,
     lease: i64,
-    pub(crate) is_created_in_wal: bool,
+    /// The [number](Position::number) of the position at which the key was created.
+    created: i64,
     /// The edits that may have marked the key for its deletion.
     pub(crate) edits: Edits,
     /// For an encrypted object, the updates that may have begun the deletion, each with the value before it.
@@ -91,6 +94,8 @@ pub struct Grouping {
     /// An index into [`Deletions::all`].
     pub(crate) origin: usize,
     pub is_churn: bool,
+    /// Whether the key could win an election in the place of one that stays deleted. See [`rivals`].
+    has_rival: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
     /// Whether the user has chosen only other incidents.
@@ -117,7 +122,7 @@ impl Deletion {
             object,
             is_lock: churn::is_lock(&before),
             lease: before.lease,
-            is_created_in_wal: matches!(Position::of(before.create_revision), Position::WalIndex(1..)),
+            created: before.create_revision,
             value: Some(Value::InMemory(Box::new(before))),
             ..Before::default()
         };
@@ -157,6 +162,11 @@ impl Deletion {
 
         let mut placed = match undated {
             Some(undated) if !self.has_value() => undated.dated_by(&self),
+            // The WAL lacks the creation of the key, but a snapshot has it.
+            Some(undated) if undated.has_value() && !self.is_created_in_wal() => {
+                self.before.created = undated.before.created;
+                self
+            }
             _ => self,
         };
         placed.wal.unknown_until = Some(unknown_until);
@@ -177,6 +187,20 @@ impl Deletion {
 
     pub fn has_value(&self) -> bool {
         self.before.value.is_some()
+    }
+
+    pub(crate) fn is_created_in_wal(&self) -> bool {
+        matches!(Position::of(self.before.created), Position::WalIndex(1..))
+    }
+
+    /// Returns whether the return of the key could change who holds a lock or wins an election.
+    pub fn may_be_lock(&self) -> bool {
+        self.before.is_lock || self.grouping.has_rival
+    }
+
+    pub fn seniority(&self) -> Seniority {
+        let created = self.sequence_at(Position::of(self.before.created));
+        Seniority { deleted: Reverse(self.sequence()), created }
     }
 
     /// Returns whether only a WAL shows the deletion, so that its request may have failed.

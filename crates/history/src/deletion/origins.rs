@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::Deletion;
+use super::rivals::mark_rivals;
 use crate::incident::MAX_PAUSE_REVISIONS;
 use crate::{Incident, Revisions, Scope, churn};
 
@@ -26,6 +27,7 @@ impl Deletions {
     pub fn extend(&mut self, more: Vec<Deletion>) {
         self.all.extend(more);
         self.all.sort_by_key(Deletion::sequence);
+        mark_rivals(&mut self.all, &self.scope);
 
         // A key that is not selected matters only if it was deleted with its Namespace or CRD.
         let mut containers = self.containers().into_iter();

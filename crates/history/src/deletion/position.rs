@@ -1,5 +1,7 @@
 //! Where in the history a step of a deletion has happened.
 
+use std::cmp::Reverse;
+
 use crate::Revisions;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -16,6 +18,14 @@ pub struct Sequence {
     pub(crate) revision: i64,
     /// 0 for a revision.
     pub(crate) wal_index: u64,
+}
+
+/// Orders deleted keys as candidates of an election that the oldest key wins. The last winner comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Seniority {
+    /// A key that has outlived an older one has succeeded it.
+    pub(crate) deleted: Reverse<Sequence>,
+    pub(crate) created: Sequence,
 }
 
 impl Position {

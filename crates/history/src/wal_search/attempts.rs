@@ -168,7 +168,7 @@ impl Attempts {
     fn may_hide_keys(&self, range: &KeyRange) -> bool {
         let overlaps = |prefix: &[u8]| range.contains(prefix) || range.start().starts_with(prefix);
         self.scope.selection.0.iter().any(|selector| match selector {
-            Selector::Key(key) | Selector::Argument(key) => {
+            Selector::Key(key) | Selector::Single(key) => {
                 range.contains(key) && !self.by_key.contains_key(key)
             }
             Selector::Prefix(prefix) => overlaps(prefix),

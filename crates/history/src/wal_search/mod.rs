@@ -163,7 +163,7 @@ impl Findings {
         let would_hide = !undated.grouping.is_churn && is_churn(&self.deletions.scope, found, found);
         let is_same = match undated.uid().zip(found.uid()) {
             Some((old, new)) => old == new,
-            None => !found.before.is_created_in_wal && !would_hide,
+            None => !found.is_created_in_wal() && !would_hide,
         };
         is_same && undated.ended.is_some() && undated.wal.requested_at.is_none()
     }

@@ -223,7 +223,7 @@ fn the_archive_search_shows_no_command_for_a_key_with_a_zero_byte() -> anyhow::R
             let found = tab.search_archive(json!({ "key": key })).await?;
             let suggestions = found["suggestions"].to_string();
             assert_eq!(found["count"], 2, "{found}");
-            assert_eq!(suggestions.contains("--exact-key"), has_command, "{suggestions}");
+            assert_eq!(suggestions.contains("--single-key"), has_command, "{suggestions}");
             assert_eq!(suggestions.contains("zero byte"), !has_command, "{suggestions}");
         }
 

@@ -13,7 +13,12 @@ const IMAGE: FlagSpec = FlagSpec::new(
 );
 
 pub static SHARED: &[FlagSpec] = &[
-    FlagSpec::new("exact-key", Kind::Text, "select this key; may be repeated"),
+    FlagSpec::new("single-key", Kind::Text, "select this key; may be repeated"),
+    FlagSpec::new(
+        "exact-key",
+        Kind::Text,
+        "like --single-key, but an undo changes the key even if it is a lock",
+    ),
     FlagSpec::new("prefix", Kind::Text, "select the keys with this prefix; may be repeated"),
     FlagSpec::new(
         "kube-namespace",
@@ -102,8 +107,10 @@ pub fn for_etcdctl(command: &str, flags: &Flags) -> anyhow::Result<Vec<String>> 
     }
 
     anyhow::ensure!(
-        ["exact-key", "prefix", "kube-namespace", "all-keys"].iter().any(|name| flags.is_given(name)),
-        "select keys with --prefix, --exact-key, --kube-namespace or --all-keys"
+        ["single-key", "exact-key", "prefix", "kube-namespace", "all-keys"]
+            .iter()
+            .any(|name| flags.is_given(name)),
+        "select keys with --prefix, --single-key, --kube-namespace or --all-keys"
     );
     Ok(words)
 }

@@ -33,6 +33,12 @@ pub async fn at_revision(client: &Client, scope: &Scope, revision: i64) -> Resul
     unless_compacted(Reader { client, revision, limit: usize::MAX, keys: Keys::new() }.read(scope).await)
 }
 
+/// Like [`at_revision`], but finds nothing if the user may not read the keys, and fails after a compaction.
+pub async fn readable_at_revision(client: &Client, scope: &Scope, revision: i64) -> Result<Keys, Failure> {
+    let keys = Reader { client, revision, limit: usize::MAX, keys: Keys::new() }.read(scope).await;
+    unless_compacted(unless_denied(keys))?.ok_or_else(compacted_meanwhile)
+}
+
 /// Returns up to `limit` of the selected keys.
 pub async fn sample(client: &Client, scope: &Scope, limit: usize) -> Result<Keys, client::Error> {
     Reader { client, revision: 0, limit, keys: Keys::new() }.read(scope).await
@@ -94,7 +100,7 @@ pub async fn leases(
 pub async fn find_roots(client: &Client, scope: &mut Scope) -> Result<(), Failure> {
     for selector in scope.selection.0.clone() {
         let result = match selector {
-            Selector::Key(key) | Selector::Argument(key) | Selector::Prefix(key) => {
+            Selector::Key(key) | Selector::Single(key) | Selector::Prefix(key) => {
                 learn_above(client, scope, &key).await
             }
             Selector::Namespace(_) => learn_top_folders(client, scope).await,

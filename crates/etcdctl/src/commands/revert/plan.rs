@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
 use etcdutl::json::Fields as _;
-use history::{Keys, Overwrites, Revisions, Scope};
+use history::{Keys, Overwrites, Revisions, Scope, Seniority};
 use prefix_quota::is_rule_key;
 use serde_json::{Value, json};
 
@@ -40,6 +40,8 @@ pub struct Change {
     pub mod_revision: i64,
     /// Whether this discards a change that was made after the range.
     pub is_forced: bool,
+    /// Set in an undo of deletions.
+    pub seniority: Option<Seniority>,
 }
 
 /// Why a key does not get its earlier state.
@@ -267,6 +269,7 @@ impl<'a> Rules<'a> {
             then,
             mod_revision: now.map_or(0, |kv| kv.mod_revision),
             is_forced: has_changed || may_be_later,
+            seniority: None,
         }))
     }
 }

@@ -18,8 +18,9 @@ use crate::program::as_invoked;
 use crate::table::{IDENTITY, SCRATCH_DIR};
 
 pub static FLAGS: &[FlagSpec] = &[
+    selection::SINGLE_KEY,
     selection::EXACT_KEY,
-    FlagSpec::new("key", Kind::Text, "alias of --exact-key"),
+    FlagSpec::new("key", Kind::Text, "alias of --single-key"),
     selection::PREFIX,
     selection::KUBE_NAMESPACE,
     selection::ALL_KEYS,
@@ -45,8 +46,8 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::require_simple_or_json(invocation)?;
     let (flags, is_json) = (&invocation.flags, output::is_json(invocation));
     let source = invocation.arg_text(0);
-    let mut selectors = selection::selectors(flags);
-    selectors.extend(flags.repeated("key").iter().cloned().map(Selector::Key));
+    let mut selectors = selection::selectors(flags, Selector::Single);
+    selectors.extend(flags.repeated("key").iter().cloned().map(Selector::Single));
     let query = selection::query(flags, selectors)?;
 
     let scratch = files::scratch(&flags.text("scratch-dir"))?;

@@ -10,7 +10,12 @@ use history::{Query, Selection, Selector};
 use crate::failure::Failure;
 
 /// In etcdctl, `--key` is the private key for TLS.
-pub const EXACT_KEY: FlagSpec = FlagSpec::new("exact-key", Kind::Text, "select this key; may be repeated");
+pub const SINGLE_KEY: FlagSpec = FlagSpec::new("single-key", Kind::Text, "select this key; may be repeated");
+pub const EXACT_KEY: FlagSpec = FlagSpec::new(
+    "exact-key",
+    Kind::Text,
+    "like --single-key, but an undo changes the key even if it is a lock",
+);
 pub const PREFIX: FlagSpec =
     FlagSpec::new("prefix", Kind::Text, "select the keys with this prefix; may be repeated");
 pub const KUBE_NAMESPACE: FlagSpec = FlagSpec::new(
@@ -97,9 +102,10 @@ pub fn repeat(flags: &Flags, names: &[&str]) -> String {
     words.collect()
 }
 
-pub fn selectors(flags: &Flags) -> Vec<Selector> {
+/// Only an undo passes [`Selector::Key`] for `exact_key`, so that no `history` prints a command that changes a lock.
+pub fn selectors(flags: &Flags, exact_key: fn(Bytes) -> Selector) -> Vec<Selector> {
     let values = |flag: FlagSpec| flags.repeated(flag.name).iter().cloned();
-    let keys = values(EXACT_KEY).map(Selector::Key);
+    let keys = values(EXACT_KEY).map(exact_key).chain(values(SINGLE_KEY).map(Selector::Single));
     keys.chain(values(PREFIX).map(Selector::Prefix))
         .chain(values(KUBE_NAMESPACE).map(Selector::Namespace))
         .collect()
@@ -128,12 +134,7 @@ pub fn covering_words(selection: &Selection) -> String {
             return format!("--{}", ALL_KEYS.name);
         }
 
-        // An argument is repeated as one, because --exact-key would allow a change to a lock.
-        if matches!(selector, Selector::Argument(key) if !key.starts_with(b"-")) {
-            flags.push(shell_word(value));
-        } else {
-            flags.push(format!("{flag} {}", shell_word(value)));
-        }
+        flags.push(format!("{flag} {}", shell_word(value)));
     }
     flags.join(" ")
 }

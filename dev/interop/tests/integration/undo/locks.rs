@@ -5,9 +5,11 @@ use interop::member::Member;
 use interop::programs::oracle;
 use serde_json::json;
 
+use crate::backup::import::{restore_upstream, save};
 use crate::backup::{assert_has, expect, with_client};
 use crate::undo::kubernetes::Objects;
 use crate::undo::sources::{commands, run_all, search, values};
+use crate::undo::wal::compact;
 
 /// Two clients have the leases `abc` and `def`.
 fn member_with_leases() -> anyhow::Result<Member> {
@@ -194,13 +196,113 @@ fn candidates_with_neutral_names_return_in_their_order_and_behind_a_successor() 
             run_all(&member, &format!("put {key} two --lease=def"))?;
         }
         expect(&member, 0, &format!("undo --prefix=a/ --deletes-only --revisions={deletion} --yes"))?;
-
-        let candidates = RangeRequest { range_end: "a0".into(), ..client::Op::get("a/") };
-        let mut kvs = with_client(&member, async |client| Ok(client.call(candidates).await?.kvs))?;
-        kvs.sort_by_key(|kv| kv.create_revision);
-        kvs.dedup_by_key(|kv| kv.create_revision);
-        let names = Vec::from_iter(kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key[4..])));
-        assert_eq!(names.join(" "), expected);
+        assert_eq!(candidates(&member)?, expected);
     }
+    Ok(())
+}
+
+/// Returns the names in `a/q/`, the winner first.
+fn candidates(member: &Member) -> anyhow::Result<String> {
+    let request = RangeRequest { range_end: "a/q0".into(), ..client::Op::get("a/q/") };
+    let mut kvs = with_client(member, async |client| Ok(client.call(request).await?.kvs))?;
+    kvs.sort_by_key(|kv| kv.create_revision);
+    kvs.dedup_by_key(|kv| kv.create_revision);
+    Ok(Vec::from_iter(kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key[4..]))).join(" "))
+}
+
+#[test]
+fn a_deposed_winner_returns_behind_its_successor() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/q/x one --lease=abc; put a/q/z two --lease=def; put a/q/y one --lease=abc")?;
+    run_all(&member, "del a/q/x; del a/q/ --prefix")?;
+
+    expect(&member, 0, "undo --prefix=a/ --deletes-only --revisions=5-6 --yes")?;
+    assert_eq!(candidates(&member)?, "z y x");
+    Ok(())
+}
+
+#[test]
+fn candidates_from_a_snapshot_return_before_those_from_a_wal() -> anyhow::Result<()> {
+    let mut member = member_with_leases()?;
+    run_all(&member, "put a/q/z one --lease=abc; put a/q/y two --lease=def")?;
+    let old = save(&member, "old.db")?;
+    run_all(&member, "put b 1")?;
+    let seed = save(&member, "seed.db")?;
+    restore_upstream(&mut member, &seed)?;
+    run_all(&member, "put a/q/x one --lease=abc; put a/q/y renewed --lease=def; del a/ --prefix")?;
+    compact(&member)?;
+
+    let data = member.data_dir();
+    let sources = format!("--snapshot={old} --source-wal-dir={}/member/wal", data.display());
+    search(&member, 2, &format!("undo --prefix=a/ {sources} --accept-wal-values --yes"))?;
+    assert_eq!(candidates(&member)?, "z y x");
+    Ok(())
+}
+
+#[test]
+fn a_waiting_candidate_does_not_return_without_the_winner() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    // This lock was released before the registration in its folder began.
+    run_all(&member, "put a/nodes/lock one --lease=abc; del a/nodes/lock; put a/nodes/web one --lease=abc")?;
+    run_all(
+        &member,
+        "put a/q/x old --lease=def; del a/q/x; put a/q/x one --lease=abc; put a/q/y two --lease=def",
+    )?;
+    run_all(&member, "put a/r/primary one --lease=abc; put a/r/standby two --lease=def; del a/ --prefix")?;
+
+    let found = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
+    assert_has(&expect(&member, 0, &found[0])?, "4 in a/: q/x, q/y, r/primary, ...");
+    assert_eq!(values(&member)?, "a/nodes/web one");
+    Ok(())
+}
+
+#[test]
+fn a_single_candidate_returns_only_if_it_was_the_winner() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/q/x one --lease=abc; put a/q/y two --lease=def; del a/ --prefix")?;
+
+    assert_eq!(commands(&search(&member, 0, "undo a/q/y --dry-run")?), [""; 0]);
+    assert_has(&expect(&member, 2, "undo a/q/y --deletes-only --revisions=4 --yes")?, "1 in a/: q/y");
+    expect(&member, 0, &commands(&search(&member, 0, "undo a/q/x --dry-run")?)[0])?;
+    assert_eq!(candidates(&member)?, "x");
+    Ok(())
+}
+
+#[test]
+fn a_released_lock_with_a_constant_value_stays_released() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/size 1; put a/job busy --lease=abc; del a/job; put a/job busy --lease=def")?;
+    run_all(&member, "del a/job; del a/ --prefix")?;
+
+    expect(&member, 0, &commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?)[0])?;
+    assert_eq!(values(&member)?, "a/size 1");
+    Ok(())
+}
+
+#[test]
+fn a_command_that_history_prints_changes_no_leader() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put --lease=abc -- -leader one; put --lease=def -- -leader two")?;
+
+    for selection in ["--exact-key=-leader", "-- -leader"] {
+        let history = format!("history --scratch-dir={}/scratch {selection}", member.dir().display());
+        let found = commands(&expect(&member, 0, &history)?);
+        assert_has(&expect(&member, 2, &found[0])?, "! -leader   skipped");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_command_that_an_undo_prints_changes_no_leader() -> anyhow::Result<()> {
+    let (leader, settings) = ("configmaps/shop/operator", "configmaps/shop/settings");
+    let mut objects = Objects::start("/tenant/")?;
+    objects.create(&[leader, settings], None)?;
+    objects.set(leader, "annotations", json!({ "control-plane.alpha.kubernetes.io/leader": "successor" }))?;
+    run_all(&objects.member, &format!("del /tenant/{settings}"))?;
+
+    let found = objects.search("--prefix=/tenant/")?;
+    let undone = objects.undo(0, &commands(&found)[0])?;
+    assert_has(&objects.undo(2, &commands(&undone)[0])?, &format!("! /tenant/{leader} "));
+    assert_has(&objects.stored(leader)?, "successor");
     Ok(())
 }

@@ -92,7 +92,7 @@ fn no_printed_command_names_a_key_with_a_zero_byte() -> anyhow::Result<()> {
     let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
     let undone = expect(&member, 2, &commands(&found)[0])?;
     for printed in [&found, &undone] {
-        ensure!(!printed.contains("--exact-key"), "{printed}");
+        ensure!(!printed.contains("-key "), "{printed}");
     }
     assert_has(&run_history(&member, 0, &undone)?, "-original");
     Ok(())

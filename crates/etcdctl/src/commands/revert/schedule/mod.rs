@@ -5,7 +5,7 @@
 //!   resumes after it, and would never see the other objects.
 //! - No object is written before its owner, which would let the garbage collector delete it. Nor is a volume written
 //!   before its claim, which would release it.
-//! - Keys with different leases return in separate revisions, in the order in which they were created. They may be the
+//! - Keys with different leases return in separate revisions, in the order of their [`history::Seniority`]. They may be the
 //!   candidates of an election, which the oldest key wins, and two keys of one revision would both win.
 //! - Other keys are written in order, in as few transactions as a server accepts.
 
@@ -53,7 +53,7 @@ impl Schedule {
                 None => changes.push(change.clone()),
             }
         }
-        changes.sort_by_key(|change| leased(change).map(|kv| kv.create_revision));
+        changes.sort_by_key(|change| leased(change).map(|kv| (change.seniority, kv.create_revision)));
         let order = object::order(&mut objects);
 
         if fit_into_transaction(&unsorted) && have_distinct_resources(&objects) {

@@ -30,9 +30,9 @@ fn check(words: &str, expected: &str) {
         let key = kv.key.clone();
         if word.starts_with('-') {
             now.insert(key.clone(), kv);
-            changes.push(Change { key, then: None, mod_revision: 2, is_forced: false });
+            changes.push(Change { key, then: None, mod_revision: 2, is_forced: false, seniority: None });
         } else {
-            changes.push(Change { key, then: Some(kv), mod_revision: 0, is_forced: false });
+            changes.push(Change { key, then: Some(kv), mod_revision: 0, is_forced: false, seniority: None });
         }
     }
 
@@ -111,6 +111,7 @@ fn transactions_of_plain_keys_are_as_large_as_servers_take_them() {
             then: Some(KeyValue { value: vec![0; *bytes].into(), ..KeyValue::default() }),
             mod_revision: 0,
             is_forced: false,
+            seniority: None,
         }));
         Vec::from_iter(Schedule::in_batches(&changes).stages.iter().map(|stage| stage[0].changes.len()))
     };

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::table::ROOT;
 
 const AMBIGUOUS: &str = "expected `KEY` or `KEY --prefix`. To select more, leave out the argument, and repeat \
-    `--exact-key KEY` or `--prefix PREFIX`";
+    `--single-key KEY` or `--prefix PREFIX`";
 
 /// Parses any command line of etcdctl. In `KEY --prefix`, the key becomes the value of that flag.
 pub fn parse(words: &[Bytes]) -> Outcome<Run> {
@@ -41,9 +41,13 @@ pub fn parse(words: &[Bytes]) -> Outcome<Run> {
 }
 
 /// Reads the selection and the period from a command line that [`parse`] has returned.
-pub fn query(Invocation { flags, args, .. }: &Invocation<Run>) -> Result<Query, Failure> {
-    let key = args.iter().cloned().map(Selector::Argument);
-    Ok(selection::query(flags, key.chain(selection::selectors(flags)).collect())?)
+pub fn query(invocation: &Invocation<Run>) -> Result<Query, Failure> {
+    let Invocation { flags, args, .. } = invocation;
+    let is_undo = matches!(invocation.command().run, Some(Run::BackupUndo));
+    let exact_key = if is_undo { Selector::Key } else { Selector::Single };
+
+    let key = args.iter().cloned().map(Selector::Single);
+    Ok(selection::query(flags, key.chain(selection::selectors(flags, exact_key)).collect())?)
 }
 
 /// Returns whether the words include a key, and a flag can follow them.

@@ -155,7 +155,7 @@ fn most_urgent(scope: &Scope) -> Selection {
             .map(|resource| format!("{root}{resource}/"));
         for selector in &scope.selection.0 {
             if let Selector::Namespace(name) = selector {
-                urgent.push(Selector::Key([folders[0].as_bytes(), name].concat().into()));
+                urgent.push(Selector::Single([folders[0].as_bytes(), name].concat().into()));
             }
         }
         urgent.extend(

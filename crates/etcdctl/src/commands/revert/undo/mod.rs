@@ -109,6 +109,7 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
         sources,
         scope: Scope {
             includes_expired: flags.bool("without-leases"),
+            follows_rivals: query.deletes_only,
             ..Scope::new(query.selection.clone())
         },
         chosen: Vec::from_iter(query.revisions.map(|named| (query.selection.clone(), Some(named)))),

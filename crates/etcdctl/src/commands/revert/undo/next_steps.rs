@@ -29,7 +29,7 @@ impl Undo {
             eprintln!("To see {what}:\n  {}", self.history_of(&names, revisions));
 
             let replacements = keys.iter().filter(|one| one.is_reversible).filter_map(|one| {
-                let key = Selection(vec![Selector::Key(one.key.clone())]);
+                let key = Selection(vec![Selector::Single(one.key.clone())]);
                 Some(format!("{undo} {} --force --dry-run", choice_flags(&key, Some(one.revisions?))?))
             });
             self.print_commands(
@@ -47,7 +47,7 @@ impl Undo {
 
     /// Returns the command that shows the values of these keys.
     pub(super) fn history_of(&self, keys: &[&Bytes], revisions: Option<Revisions>) -> String {
-        let named = Selection(keys.iter().copied().cloned().map(Selector::Key).collect());
+        let named = Selection(keys.iter().copied().cloned().map(Selector::Single).collect());
         let selection = if keys.len() <= MAX_SHOWN_KEYS { &named } else { &self.query.selection };
         let mut command = self.sources.search_command("history", selection) + " --diff";
         command.extend(revisions.map(|revisions| format!(" --revisions {revisions}")));

@@ -85,7 +85,7 @@ pub fn check_written<'a>(
     for needed in needed.filter(|needed| choice.is_gone(needed.as_bytes(), afterwards)) {
         doubts.add("needed", format!(
             "Restored objects need {}, which is missing or terminating. Before you start the controllers, undo its deletion \
-             with --exact-key.",
+             with --single-key.",
             escaped(needed)
         ));
     }

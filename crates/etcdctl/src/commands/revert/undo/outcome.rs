@@ -203,7 +203,8 @@ impl<'a> Choice<'a> {
                     object_checks::check_written(self, chosen, &value, now, &afterwards, &mut plan);
 
                     let is_forced = chosen.is_deleted_again;
-                    plan.changes.push(Change { key, then: Some(value), mod_revision, is_forced });
+                    let seniority = Some(chosen.deletion.seniority());
+                    plan.changes.push(Change { key, then: Some(value), mod_revision, is_forced, seniority });
                 }
             }
         }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use history::{Deletion, Deletions, Findings, Keys, Overwrites, Purpose, Revisions, Selector};
+use history::{
+    Deletion, Deletions, Findings, Keys, Overwrites, Purpose, Revisions, Scope, Selection, Selector, folder,
+};
 
 use super::Undo;
 use super::baseline::{Baseline, further_deletions};
@@ -66,6 +68,12 @@ impl Restoration {
                 );
             }
         }
+
+        let leased = keys.values().filter(|kv| kv.lease != 0 && scope.may_be_rival(&kv.key));
+        let folders = BTreeSet::from_iter(leased.map(|kv| kv.key.slice_ref(folder(&kv.key))));
+        let folders = Scope::new(Selection(folders.into_iter().map(Selector::Prefix).collect()));
+        let neighbours = live::readable_at_revision(&client, &folders, revision).await?;
+        keys.extend(neighbours.into_iter().filter(|(key, kv)| kv.lease != 0 && scope.may_be_rival(key)));
 
         let (terminating, keys): (Keys, Keys) =
             keys.into_iter().partition(|(_, kv)| scope.is_terminating(kv));
@@ -208,13 +216,13 @@ impl Restoration {
         }
 
         let locks = all.iter().filter(|deletion| {
-            deletion.before.is_lock
+            deletion.may_be_lock()
                 && deletion.grouping.is_churn
                 && self.deletions.is_chosen(deletion, self.revisions)
         });
         for kind in scope.describe(BTreeSet::from_iter(locks.map(|lock| &lock.key))) {
             plan.warnings
-                .add("locks", format!("Taken for locks, which only --exact-key restores. Restart any client that still believes it holds one: {kind}"));
+                .add("locks", format!("Taken for locks or candidates of an election, which only --exact-key restores. Restart any client that still believes it holds one: {kind}"));
         }
     }
 }
@@ -266,7 +274,7 @@ async fn check_revisions(
 fn remaining_keys(findings: &Findings) -> Result<Option<Keys>, Failure> {
     let Findings { journal, deletions: Deletions { scope, .. }, .. } = findings;
     let (mut keys, mut bytes) = (Keys::new(), 0);
-    for key in journal.last_keys() {
+    for key in journal.last_keys().filter(|key| scope.selects(key) || !scope.may_be_rival(key)) {
         let Some(kv) = journal.last_value(key)?.filter(|kv| kv.lease == 0 && !scope.is_terminating(kv))
         else {
             continue;

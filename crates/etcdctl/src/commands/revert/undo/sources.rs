@@ -30,6 +30,7 @@ use crate::failure::Failure;
 
 /// The flags that `history` and `undo` share.
 pub static FLAGS: &[FlagSpec] = &[
+    selection::SINGLE_KEY,
     selection::EXACT_KEY,
     selection::PREFIX,
     selection::KUBE_NAMESPACE,
