@@ -237,6 +237,10 @@ impl Member {
         ]
     }
 
+    pub fn first_host(&self) -> Option<&str> {
+        self.addresses.first().map(|address| address.host.as_str())
+    }
+
     pub fn client_urls(&self) -> String {
         join(self.addresses.iter().map(|address| address.url(&address.host, Port::Client)))
     }

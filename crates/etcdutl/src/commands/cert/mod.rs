@@ -8,6 +8,7 @@
 //!
 //! Each command builds and verifies its result in memory before it writes. It returns the text to print.
 
+mod allowed;
 mod ca;
 mod folders;
 mod members;
@@ -113,7 +114,7 @@ pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
     let others = Others::read(&dir, &cluster)?;
     cluster.follow(&others);
     let member = &cluster.members[position];
-    let configuration = others.complete(&cluster.configuration(member, Start::Existing))?;
+    let configuration = others.configuration(&cluster, member)?;
 
     let list = clients.revocation_list(&revocation::revoked(&dir)?)?;
     folders::create(

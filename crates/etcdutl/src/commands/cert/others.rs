@@ -1,6 +1,7 @@
 //! Finds what a new member shares with the others: directories, host names and settings.
 //!
-//! A setting is copied only if all other members have the same value. The command lists those that it has left out.
+//! A setting is copied only if all other members have the same value, apart from the lists in `allowed`. The command
+//! lists those that it has left out.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,8 @@ use config::Config;
 use config::table::{SETTINGS, Setting};
 use tls::CertificateInfo;
 
-use super::members::{CONFIG_FILE, Cluster};
+use super::allowed::ALLOW_LISTS;
+use super::members::{CONFIG_FILE, Cluster, Member, Start};
 use crate::failure::Failure;
 use crate::files::refused;
 use crate::server_config;
@@ -20,6 +22,8 @@ const ONE_START: [&str; 5] =
 /// The keys whose values may suit only one member, or name a file that the new folder lacks.
 const PER_MEMBER: [&str; 4] =
     ["wal-dir", "listen-client-http-urls", "distributed-tracing-instance-id", "PeerTLSInfo"];
+/// The flags of the files that decide which certificates are accepted. A new member gets those of its folder.
+const TRUST_FILES: [&str; 3] = ["trusted-ca-file", "peer-trusted-ca-file", "client-crl-file"];
 /// The values of `log-outputs` that are not files.
 const LOG_STREAMS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 
@@ -90,28 +94,43 @@ impl Others {
         all.filter(|host| holders(host) >= self.0.len().min(2)).cloned().collect()
     }
 
-    /// Adds the shared settings to `generated`, which has the new member's name, addresses and files.
-    pub fn complete(&self, generated: &str) -> Result<Completed, Failure> {
+    /// Returns each member's name and settings.
+    pub fn configs(&self) -> impl Iterator<Item = (&str, &Config)> {
+        self.0.iter().map(|other| (other.name.as_str(), &other.config))
+    }
+
+    /// Returns the file of a new member: its own name, addresses and files, and the shared settings.
+    pub fn configuration(&self, cluster: &Cluster, member: &Member) -> Result<Completed, Failure> {
         let parse = |text: &str| server_config::parse_as_written(CONFIG_FILE, text.as_bytes());
-        let own = blocks(generated);
-        let mut text = generated.to_owned();
+        let mut generated = cluster.configuration(member, Start::Existing);
         let mut copied = Vec::new();
 
+        for list in &ALLOW_LISTS {
+            if let Some(line) = list.line(self, cluster) {
+                let header = format!("\n{}:\n", list.block);
+                generated = generated.replace(&header, &format!("{header}{line}"));
+                copied.push(format!("{}.{}", list.block, list.key));
+            }
+        }
+
+        let own = blocks(&generated);
+        let mut text = generated.clone();
         for (key, block) in self.0.first().map(|first| blocks(&first.text)).unwrap_or_default() {
             let longer = format!("{text}{block}");
             if own.iter().all(|(own, _)| *own != key) && self.is_shared(key) && parse(&longer).is_ok() {
                 text = longer;
-                copied.push(key);
+                copied.push(key.to_owned());
             }
         }
 
-        let (defaults, before, after) = (parse("name: default")?, parse(generated)?, parse(&text)?);
+        let (defaults, before, after) = (parse("name: default")?, parse(&generated)?, parse(&text)?);
         let is_left_out = |setting: &&Setting| {
             let is_generated = setting.text(&before) != setting.text(&defaults);
             !is_generated && self.0.iter().any(|other| setting.text(&other.config) != setting.text(&after))
         };
         let left_out = SETTINGS.iter().filter(is_left_out).filter_map(|setting| setting.file_key);
-        let left_out: Vec<_> = left_out.filter(|key| !is_for_one_start(key)).collect();
+        let left_out: Vec<_> =
+            left_out.filter(|key| !is_for_one_start(key)).chain(self.other_trust_files(&after)).collect();
 
         let mut report = String::new();
         if !copied.is_empty() {
@@ -124,7 +143,19 @@ impl Others {
                 left_out.join(", ")
             );
         }
+        report.extend(ALLOW_LISTS.iter().filter_map(|list| list.advice(self, cluster, member)));
         Ok(Completed { text, report })
+    }
+
+    /// Returns the keys in which a member names another CA or revocation list than the one that `new` has.
+    fn other_trust_files(&self, new: &Config) -> impl Iterator<Item = &'static str> {
+        let is_other = move |setting: &&Setting| {
+            let own = PathBuf::from(setting.text(new));
+            let mut files = self.0.iter().map(|other| PathBuf::from(setting.text(&other.config)));
+            files.any(|file| file.file_name().is_some_and(|name| Some(name) != own.file_name()))
+        };
+        let settings = TRUST_FILES.into_iter().filter_map(config::table::flag);
+        settings.filter(is_other).filter_map(|setting| setting.file_key)
     }
 
     /// Returns whether a top-level key has the same settings on every member, and suits another one.

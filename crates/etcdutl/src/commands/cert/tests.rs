@@ -485,6 +485,62 @@ fn a_new_member_gets_what_the_others_share() {
     );
 }
 
+fn add_to_block(dir: &Path, member: &str, side: &str, line: &str) {
+    let file = dir.join(member).join(CONFIG_FILE);
+    let header = format!("{side}-transport-security:\n");
+    let text = fs::read_to_string(&file).unwrap().replace(&header, &format!("{header}  {line}\n"));
+    fs::write(&file, text).unwrap();
+}
+
+/// A client that `allowed-cn` kept from all members could read every key from a new one.
+#[test]
+fn a_new_member_accepts_only_the_names_that_the_others_accept() {
+    for (side, key, lists, expected, advice) in [
+        ("client", "allowed-cn", ["root, 'a, b'", "root, 'a, b'"], &["a, b", "root"][..], None),
+        ("client", "allowed-hostname", ["a", "b"], &["a", "b"], None),
+        ("client", "allowed-cn", ["root", ""], &[], None),
+        ("peer", "allowed-cn", ["m1, m2, m3", "m1, m2, m3"], &["m1", "m2", "m3"], None),
+        ("peer", "allowed-cn", ["m2, m3", "m2"], &["m1", "m2", "m3"], Some(("m3", "m2"))),
+        ("peer", "allowed-hostname", ["all.example", "all.example"], &["all.example"], None),
+        (
+            "peer",
+            "allowed-hostname",
+            ["etcd-2.example", "'fd00::1'"],
+            &["c", "etcd-2.example", "fd00::1"],
+            Some(("c", "m1, m2")),
+        ),
+    ] {
+        let dir = created(&["--hosts=all.example"]);
+        let dir = dir.path();
+        for (member, list) in ["m1", "m2"].into_iter().zip(lists) {
+            add_to_block(dir, member, side, &format!("{key}: [{list}]"));
+        }
+
+        let text = cert("add-member", dir, &["m3", &format!("{CLUSTER},m3=https://c:2380")]).unwrap();
+
+        let config = settings(dir, "m3");
+        let tls = if side == "client" { config.client_tls } else { config.peer_tls };
+        assert_eq!(if key == "allowed-cn" { tls.allowed_cns } else { tls.allowed_hostnames }, expected);
+        assert_eq!(text.contains("Not copied"), expected.is_empty(), "{text}");
+        assert_eq!(text.contains("First add"), advice.is_some(), "{text}");
+        if let Some((name, members)) = advice {
+            assert!(text.contains(&format!("add \"{name}\" to {key} under peer-")), "{text}");
+            assert!(text.contains(&format!("of {members}, and restart")), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_revocation_list_that_a_new_member_does_not_get_is_reported() {
+    let dir = created(&[]);
+    let file = dir.path().join("m2").join(CONFIG_FILE);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(LIST_FILE, "company.pem")).unwrap();
+
+    let text = cert("add-member", dir.path(), &["m3", &format!("{CLUSTER},m3=https://c:2380")]).unwrap();
+
+    assert!(text.contains("only one: ClientTLSInfo.CRLFile. Add"), "{text}");
+}
+
 #[test]
 fn a_second_member_shares_no_path_or_address_with_the_first() {
     for (flags, data_dir) in [
