@@ -112,7 +112,7 @@ impl Sessions {
     pub async fn connection(&self, caller: &Caller) -> Result<Connection, Refusal> {
         if let Identity::LoggedIn(connection) = self.identity(caller) {
             connection.follow_endpoints().await;
-            if !self.settings.asks_who || self.is_auth_enabled(&connection).await {
+            if !self.requires_login() || self.is_auth_enabled(&connection).await {
                 return Ok(*connection);
             }
         }
@@ -124,6 +124,12 @@ impl Sessions {
             self.default_connection.get_or_try_init(|| self.connect(credentials, dial_timeout)).await?;
         connection.follow_endpoints().await;
         Ok(connection.clone())
+    }
+
+    /// Returns whether only a password that the cluster has checked gives access. Every connection has the command
+    /// line's client certificate, which is all that a cluster without authentication asks for.
+    fn requires_login(&self) -> bool {
+        self.settings.asks_who || self.is_default_ended.load(Ordering::SeqCst)
     }
 
     /// Returns whether the cluster still has authentication enabled. If not, logs out all browser sessions, because
@@ -156,11 +162,18 @@ impl Sessions {
         let connection = self.connect(credentials, dial_timeout).await?;
         // If the console requires a login but the cluster has authentication disabled, refuse the login. Otherwise any
         // name and password would be accepted.
-        if self.settings.asks_who && !authentication(&connection).await? {
+        if self.requires_login() && !authentication(&connection).await? {
+            let alternative = if self.settings.asks_who {
+                "make the console listen on 127.0.0.1, where it needs no login"
+            } else {
+                "restart the console"
+            };
             return Err(Refusal::new(
                 "failed",
-                "Login is not possible because authentication is disabled in this cluster. Enable authentication, \
-                 or make the console listen on 127.0.0.1, where it needs no login.",
+                format!(
+                    "Login is not possible because authentication is disabled in this cluster. Enable \
+                     authentication, or {alternative}."
+                ),
             ));
         }
         self.replace(caller, Identity::LoggedIn(Box::new(connection)));

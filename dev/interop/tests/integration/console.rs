@@ -191,6 +191,21 @@ fn a_logout_takes_the_command_lines_credentials_from_every_browser() -> anyhow::
         }
         tab.caller.visitor = logged_in;
         tab.call("people", json!({})).await?;
+
+        // Without authentication, any login would get the access of the command line's client certificate.
+        ctl.run(&["--user=root:secret", "auth", "disable"])?.success()?;
+        timeout(CALL_TIMEOUT, async {
+            while !matches!(tab.refused("now", json!({})).await, Ok("login")) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        })
+        .await?;
+
+        for visitor in [leaving, logged_in, new] {
+            tab.caller.visitor = visitor;
+            assert_eq!(tab.refused("login", json!({ "name": "made", "password": "up" })).await?, "failed");
+            assert_eq!(tab.refused("now", json!({})).await?, "login");
+        }
         Ok(())
     })
 }
