@@ -119,8 +119,8 @@ pub(super) enum AccountsOutcome {
     /// The cluster ID is not known yet.
     NotYet,
     Unchanged,
-    /// The undeclared users and roles are deleted, but a Secret is missing. Without any password for root, nothing else
-    /// is applied.
+    /// The undeclared users and roles are deleted and restored passwords are replaced, but a Secret is missing. Without
+    /// any password for root, nothing else is applied.
     Incomplete(Problem),
     /// `spec.auth` was removed, so authentication was disabled.
     Disabled,
@@ -136,11 +136,19 @@ impl AccountsOutcome {
     }
 }
 
+/// How the operator logs in as root.
+#[derive(Clone, Copy)]
+pub(super) enum Login {
+    Certificate,
+    Password,
+}
+
 /// Applies the declared users and roles.
 pub(super) async fn settle(
     operator: &Operator,
     cluster: &EtcdCluster,
     client: &Client,
+    login: Login,
 ) -> Result<AccountsOutcome, Missing> {
     let status = cluster.status.clone().unwrap_or_default();
     let own_secret = applied_password_secret(&cluster.name_any());
@@ -193,7 +201,7 @@ pub(super) async fn settle(
             }
             Err(Missing::Problem(problem)) => {
                 if has_restored_passwords
-                    && let Some(password) = interim_password(operator, cluster, user).await?
+                    && let Some(password) = interim_password(operator, cluster, user, login).await?
                 {
                     passwords.insert(user.to_owned(), password);
                 }
@@ -219,6 +227,10 @@ pub(super) async fn settle(
         if !has_same_data(&applied, &wanted) {
             undeclared::delete_removed(client, Kind::Role, &applied, &wanted, is_restored).await?;
         }
+        // Clients are admitted next, and later nothing shows that these passwords were restored.
+        if has_restored_passwords {
+            replace_passwords(client, &passwords).await?;
+        }
         return Ok(AccountsOutcome::Incomplete(problem));
     }
 
@@ -231,13 +243,32 @@ pub(super) async fn settle(
 }
 
 /// Returns what replaces a restored password, which may have leaked, until the user's Secret exists. Nobody learns the
-/// random one. Root gets the last applied one, with which the operator logs in.
+/// random one. Root gets the last applied one, with which the operator logs in, and a random one only if that cannot
+/// lock the operator out.
 async fn interim_password(
     operator: &Operator,
     cluster: &EtcdCluster,
     user: &str,
+    login: Login,
 ) -> Result<Option<String>, Failed> {
-    if user == ROOT { last_password(operator, cluster).await } else { random_password().map(Some) }
+    if user != ROOT {
+        return random_password().map(Some);
+    }
+
+    match (last_password(operator, cluster).await?, login) {
+        (None, Login::Certificate) => random_password().map(Some),
+        (last, _) => Ok(last),
+    }
+}
+
+/// Sets the passwords of those users that exist.
+async fn replace_passwords(client: &Client, passwords: &BTreeMap<String, String>) -> Result<(), Missing> {
+    let existing = client.call(pb::AuthUserListRequest {}).await.map_err(failed)?.users;
+
+    for (user, password) in passwords.iter().filter(|(user, _)| existing.contains(user)) {
+        set_password(client, user, password).await?;
+    }
+    Ok(())
 }
 
 /// Returns the fingerprint of `auth`, a dash, and the fingerprint of the data: its epoch and cluster ID. A restore

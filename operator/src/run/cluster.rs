@@ -338,7 +338,11 @@ impl<'a> Reconcile<'a> {
         let (Some(link), Some(_)) = (self.seen.link.clone(), &self.seen.world.roster) else {
             return Ok(false);
         };
-        let outcome = accounts::settle(operator, cluster, &link.client()).await;
+        let login = match self.material {
+            Some(Material { is_root: true, .. }) => accounts::Login::Certificate,
+            _ => accounts::Login::Password,
+        };
+        let outcome = accounts::settle(operator, cluster, &link.client(), login).await;
         if self.seen.world.noted.awaits_accounts
             && outcome.as_ref().is_ok_and(AccountsOutcome::admits_clients)
         {

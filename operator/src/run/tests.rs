@@ -414,7 +414,8 @@ async fn the_recorded_version_of_a_secret_is_that_of_the_applied_password() {
 
     let member = super::fake_member::FakeMember::new(|_, _| Ok(Vec::new())).await;
     let client = client::Client::connect(client::Options::new([&member.url])).await.expect("a client");
-    let outcome = super::accounts::settle(&operator, &demo(&operator), &client).await;
+    let outcome =
+        super::accounts::settle(&operator, &demo(&operator), &client, super::accounts::Login::Password).await;
 
     let Ok(super::accounts::AccountsOutcome::Applied(accounts)) = outcome else {
         panic!("the accounts were not applied")

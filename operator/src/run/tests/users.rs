@@ -7,7 +7,7 @@ use client::proto::etcdserverpb as pb;
 use prost::Message;
 
 use super::*;
-use crate::run::accounts::{self, AccountsOutcome};
+use crate::run::accounts::{self, AccountsOutcome, Login};
 use crate::run::fake_member::{Answer, FakeMember, REFUSED};
 use crate::run::{status, undeclared};
 
@@ -88,6 +88,7 @@ struct Cluster {
     member: FakeMember,
     data: Arc<Mutex<Data>>,
     epoch: i32,
+    login: Login,
 }
 
 impl Cluster {
@@ -102,7 +103,7 @@ impl Cluster {
             FakeMember::new(move |method, request| answer(&mut shared.lock().unwrap(), method, request))
                 .await;
 
-        let cluster = Self { server, member, data, epoch: 1 };
+        let cluster = Self { server, member, data, epoch: 1, login: Login::Password };
         cluster.declare(declared).await;
         cluster
     }
@@ -147,6 +148,20 @@ impl Cluster {
         let auth = json!({"rootSecret": "root", "users": users});
         cluster.server.change("etcdclusters", "demo", &json!({"spec": {"auth": auth}}));
         cluster.settle().await;
+        cluster
+    }
+
+    /// Returns a new EtcdCluster that has restored the password `old` for all users. Only `web` has its Secret, with the
+    /// password `new`.
+    async fn restored_without_secret_of_root(login: Login) -> Self {
+        let mut cluster = Self { login, ..Self::with_own_secrets().await };
+        cluster.set_secret("web", "new");
+        for secret in ["app", "root", "demo-operator"] {
+            cluster.server.remove("secrets", secret);
+        }
+
+        cluster.server.change("etcdclusters", "demo", &json!({"status": {"accounts": null}}));
+        cluster.switch_to(&cluster.backup());
         cluster
     }
 
@@ -203,7 +218,7 @@ impl Cluster {
             client::Client::connect(client::Options::new([&self.member.url])).await.expect("a client");
         let operator = operator(&self.server).await;
 
-        accounts::settle(&operator, &demo(&operator), &client)
+        accounts::settle(&operator, &demo(&operator), &client, self.login)
             .await
             .is_ok_and(|outcome| outcome.admits_clients())
     }
@@ -217,7 +232,7 @@ impl Cluster {
             let operator = operator(&self.server).await;
             let cluster = demo(&operator);
 
-            match accounts::settle(&operator, &cluster, &client).await {
+            match accounts::settle(&operator, &cluster, &client, self.login).await {
                 Ok(AccountsOutcome::Unchanged) => return,
                 Ok(AccountsOutcome::Incomplete(_)) if attempt == 2 => return,
                 Ok(AccountsOutcome::Applied(accounts)) if attempt == 1 => {
@@ -477,4 +492,41 @@ async fn restored_passwords_are_replaced_although_the_secret_of_root_is_missing(
     cluster.restore(&backup).await;
     assert!(cluster.admits_clients().await);
     assert_eq!(cluster.passwords(), ["new", "new", "new"]);
+}
+
+/// A new EtcdCluster has no password of root that was applied last, and admitted clients with all restored passwords.
+#[tokio::test]
+async fn a_new_cluster_that_logs_in_by_certificate_replaces_every_restored_password() {
+    let cluster = Cluster::restored_without_secret_of_root(Login::Certificate).await;
+
+    cluster.admits_clients().await;
+    assert!(!cluster.passwords().contains(&"old".to_owned()), "{:?}", cluster.passwords());
+    cluster.settle().await;
+    assert!(cluster.admits_clients().await);
+
+    let [app, web, root] = cluster.passwords();
+    assert!(app.len() >= 32 && root.len() >= 32 && app != root, "they are not random");
+    assert_eq!(web, "new");
+    // The operator can still log in if it loses its certificate.
+    assert_eq!(part(&cluster.server, "demo-operator", "password"), root);
+
+    cluster.set_secrets("new");
+    cluster.settle().await;
+    assert_eq!(cluster.passwords(), ["new", "new", "new"]);
+}
+
+#[tokio::test]
+async fn a_new_cluster_that_needs_the_password_of_root_replaces_only_the_others() {
+    let cluster = Cluster::restored_without_secret_of_root(Login::Password).await;
+    let users = ["app", "web", "added"].map(|name| json!({"name": name, "passwordSecret": name}));
+    cluster.server.change("etcdclusters", "demo", &json!({"spec": {"auth": {"users": users}}}));
+    let earlier_calls = cluster.member.calls().len();
+
+    assert!(cluster.admits_clients().await);
+
+    let [app, others @ ..] = cluster.passwords();
+    assert!(app.len() >= 32, "it is not random");
+    assert_eq!(others, ["new", "old"]);
+    assert!(!cluster.backup().passwords.contains_key("added"));
+    assert!(!cluster.member.calls()[earlier_calls..].contains(&"AuthEnable".to_owned()));
 }
