@@ -417,8 +417,7 @@ pub async fn is_shipped(store: &Store, catalog: &Catalog, line: u64) -> Result<b
 /// renewals, and the archive for new log objects.
 ///
 /// The function returns as soon as it sees activity. Otherwise it watches until the claim records expire, and for at
-/// least [`TAKEOVER_TIMEOUT`]. The remaining lifetime of a record is computed from its timestamp, which assumes that
-/// the wall clocks agree.
+/// least [`TAKEOVER_TIMEOUT`].
 ///
 /// # Errors
 /// A request to the object storage failed.
@@ -432,8 +431,14 @@ pub async fn is_any_shipped(
         let Some(record) = read(store, line, epoch).await?.filter(|record| !record.shipper.ended) else {
             continue;
         };
-        let age = Duration::from_millis(wall_clock().0.saturating_sub(record.renewed.0));
-        wait = wait.max(timeout(&record).saturating_sub(age)).max(TAKEOVER_TIMEOUT);
+        let stored_for = if store.is_directory() {
+            // Members renew so often in a directory that the shortest watch sees them. A record with a longer interval
+            // was copied from a bucket, and a restore need not wait for it.
+            Some(Duration::MAX)
+        } else {
+            store.age(&Name::Shipper { line, epoch }).await?
+        };
+        wait = wait.max(time_to_watch(&record, wall_clock(), stored_for));
         let last_log = last_log(store, line, &record).await?;
         watched.push((line, epoch, record, last_log));
     }
@@ -452,6 +457,15 @@ pub async fn is_any_shipped(
         }
     }
     Ok(false)
+}
+
+/// Returns how long a record must stay unchanged to count as expired. Its age shortens that time only as far as two
+/// independent measures agree: the holder's timestamp against `now`, and the storage's own (`stored_for`). So no single
+/// wrong clock makes a running holder look stopped.
+fn time_to_watch(record: &Renewal, now: Moment, stored_for: Option<Duration>) -> Duration {
+    let stated_age = Duration::from_millis(now.0.saturating_sub(record.renewed.0));
+    let age = stated_age.min(stored_for.unwrap_or_default());
+    timeout(record).saturating_sub(age).max(TAKEOVER_TIMEOUT)
 }
 
 /// Returns the index of the last uploaded entry. A change of this index shows that the claim holder is active, even
@@ -670,6 +684,41 @@ mod tests {
             assert_eq!(run(&store, &mut [&mut one, &mut two], 0..seconds).await, [true, false]);
             assert_eq!(store.catalog().await.unwrap().shippers, [(1, epochs)]);
         }
+    }
+
+    #[test]
+    fn no_single_clock_shortens_the_watch() {
+        for (case, renewed, now, stored_for, expected) in [
+            ("the holder is long gone", 1000, 2000, Some(1000), 6),
+            ("a recent renewal", 1000, 1010, Some(10), 26),
+            ("this clock is ahead", 1000, 1130, Some(10), 26),
+            ("the holder's clock is behind", 880, 1010, Some(10), 26),
+            ("the storage's clock has jumped", 1000, 1010, Some(130), 26),
+            ("this clock is behind", 1000, 890, Some(10), 36),
+            ("the storage has no clock", 1000, 1130, None, 36),
+        ] {
+            let record =
+                Renewal { renewed: Moment(renewed * 1000), interval_ms: 30_000, ..Renewal::default() };
+            let watch = time_to_watch(&record, Moment(now * 1000), stored_for.map(Duration::from_secs));
+            assert_eq!(watch.as_secs(), expected, "{case}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_holder_is_noticed_although_its_record_looks_old() {
+        let (store, name) = (Store::in_memory(), Name::Shipper { line: 1, epoch: 1 });
+        let record =
+            |renewed| records::write(&Renewal { renewed, interval_ms: 30_000, ..Renewal::default() });
+        store.put(&name, record(Moment(1000))).await.unwrap();
+        let catalog = store.catalog().await.unwrap();
+
+        let renewal = async {
+            tokio::time::sleep(LONGEST_INTERVAL).await;
+            store.put(&name, record(Moment(31_000))).await.unwrap();
+        };
+        let (is_running, ()) = tokio::join!(is_shipped(&store, &catalog, 1), renewal);
+        assert!(is_running.unwrap());
+        assert!(!is_shipped(&store, &catalog, 1).await.unwrap());
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
@@ -38,6 +39,19 @@ impl Store {
             Ok(content)
         })
         .await
+    }
+
+    /// Returns how long ago an object was written, by the storage's clock alone. `None` if the storage does not tell.
+    pub(crate) async fn age(&self, name: &Name) -> Result<Option<Duration>, StoreError> {
+        let Some(clock) = self.clock() else { return Ok(None) };
+        let written = match self.begin_download(name).await {
+            Err(error) if error.is_missing() => return Ok(None),
+            found => found?.meta.last_modified.timestamp_millis(),
+        };
+
+        // A response without `Last-Modified` gives 0. That header is rounded down to a second.
+        let Ok(written @ 1..) = u64::try_from(written) else { return Ok(None) };
+        Ok(Some(Duration::from_millis(clock.earliest.0.saturating_sub(written + 1000))))
     }
 
     /// Reads a whole object once. The content is not confirmed.

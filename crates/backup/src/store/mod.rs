@@ -181,6 +181,10 @@ impl Store {
         self.counters.totals()
     }
 
+    pub(crate) fn is_directory(&self) -> bool {
+        self.directory.is_some()
+    }
+
     /// Returns the last reading of the storage's clock. A directory has none: its files are dated by their writer.
     pub fn clock(&self) -> Option<ClockReading> {
         self.counters.clock.last()
