@@ -107,13 +107,17 @@ fn judge(
 }
 
 /// Returns whether the database may hold a run of `etcdutl auth` after the target's mark. That tool adds no log entry, so
-/// a full backup with its change can have the mark's index. It needs a root user.
+/// a full backup with its change can have the mark's index.
 fn may_pass_mark(choice: &Choice, built: &Built, disk: &Arc<dyn Disk>, db: &Path) -> Result<bool, Failure> {
     let Some((mark, plan)) = choice.mark.as_ref().zip(built.plan.as_ref()) else { return Ok(false) };
     if plan.full.name.index != mark.index || plan.full.name.time <= mark.time {
         return Ok(false);
     }
+    has_root_user(disk, db)
+}
 
+/// Without a root user, `etcdutl auth` cannot have changed the database.
+pub fn has_root_user(disk: &Arc<dyn Disk>, db: &Path) -> Result<bool, Failure> {
     let tx = files::open_to_read(disk.clone(), db, Duration::ZERO)?.read();
     let Some(users) = tx.bucket(BucketId::AuthUsers.name())? else { return Ok(false) };
     Ok(users.get(b"root")?.is_some())

@@ -16,12 +16,12 @@ use backup::{Catalog, Plan, Target};
 use cli::Flags;
 use env::Disk;
 use gotext::{counted, size};
-use membership::{InitialCluster, cluster_id};
+use membership::InitialCluster;
 
-use super::late_member::RunningMembers;
+use super::late_member::{NewMember, RunningMembers};
 use super::output::{self, Reason, Refusal, Report};
 use super::rebuild::{Outcome, rebuild};
-use super::revisions::{Revisions, derived_token};
+use super::revisions::{Revisions, Token};
 use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
@@ -102,24 +102,18 @@ fn make_member(choice: &Choice, flags: &Flags, revisions: Revisions) -> Result<R
 
     // A new cluster ID tells clients that their sessions are gone, and keeps old members out. But without the archive's
     // ID, only a cluster with its old ID could continue the archive.
-    let given_token = flags.text(TOKEN);
-    let derives_token = !flags.is_given(TOKEN) && id.is_some();
-    let token = |revision: i64, raised_by: u64| match raised_by {
-        1.. if derives_token => derived_token(revision, raised_by),
-        _ => given_token.clone(),
-    };
-    flags.set(TOKEN, token(plan.full.name.revision, raised_by).as_bytes()).map_err(Failure::error)?;
+    let token = Token { given: flags.text(TOKEN), is_derived: !flags.is_given(TOKEN) && id.is_some() };
+    let revision = plan.full.name.revision;
+    flags.set(TOKEN, token.for_restore(revision, raised_by).as_bytes()).map_err(Failure::error)?;
 
     let flags = &flags;
     let member = Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by).checking(file_list);
     let initial = InitialCluster::parse(&flags.text("initial-cluster")).map_err(Failure::from)?;
     let mut others = None;
-    if initial.members(&given_token).map_err(Failure::from)?.len() > 1 {
-        let cluster = |revision, raised_by| {
-            let members = initial.members(&token(revision, raised_by)).ok()?;
-            Some(cluster_id(members.iter().map(|member| member.id)))
-        };
-        others = RunningMembers::check(choice, raised_by, cluster)?;
+    let size = initial.members(&token.given).map_err(Failure::from)?.len() as u64;
+    if size > 1 {
+        let new = NewMember { initial, size, token, timeline: plan.line, revision, raised_by, is_inspection };
+        others = new.find_others(store, catalog)?;
         check_source(store, catalog, plan.line, may_grow(plan, choice.unproven().is_none()))?;
     }
 

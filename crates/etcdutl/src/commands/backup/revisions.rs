@@ -53,9 +53,23 @@ impl Revisions {
     }
 }
 
+/// Chooses the cluster token of a restored member.
+pub struct Token {
+    /// The value of `--initial-cluster-token`, or its default.
+    pub given: String,
+    /// Whether a restore that raises the revision derives a token instead.
+    pub is_derived: bool,
+}
+
+impl Token {
+    pub fn for_restore(&self, revision: i64, raised_by: u64) -> String {
+        if self.is_derived && raised_by > 0 { derived_token(revision, raised_by) } else { self.given.clone() }
+    }
+}
+
 /// Returns a cluster token that all members of a restored cluster share. Each restore raises the revision further, so no
 /// earlier cluster of the archive has had it.
-pub fn derived_token(revision: i64, raised_by: u64) -> String {
+fn derived_token(revision: i64, raised_by: u64) -> String {
     format!("restored-{}", round_down(revision).saturating_add(raised_by))
 }
 

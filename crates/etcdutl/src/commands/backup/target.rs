@@ -62,15 +62,16 @@ impl Choice {
         prove(&self.plan, Evidence::listed(&self.archive.catalog)).err()
     }
 
-    /// Plans the restore of a point that other members already have. They have accepted any doubt about it.
-    pub async fn move_to(&self, mark: Mark) -> Result<Self, Refusal> {
+    /// Plans the restore of this entry of the same timeline.
+    pub async fn move_to(&self, index: u64) -> Result<Self, Refusal> {
         let wanted = Wanted {
-            point: WantedPoint::Target(Target::Index(mark.index)),
-            timeline: Some(mark.line),
+            point: WantedPoint::Target(Target::Index(index)),
+            timeline: Some(self.plan.line),
+            // The caller refuses an unverified result, with advice of its own.
             terms: Terms { refuses_gaps: false, ..self.terms.clone() },
             needs_all_ends: false,
         };
-        Ok(Self { mark: Some(mark), ..wanted.choose(self.archive.store.clone()).await? })
+        wanted.choose(self.archive.store.clone()).await
     }
 
     /// Returns how far the archive has come, if a running member may yet upload what the proof lacks.

@@ -256,14 +256,12 @@ fn lost_clusters_come_back() -> anyhow::Result<()> {
     (seed..seed + drills).try_for_each(|seed| drill(seed, points))
 }
 
-#[test]
-fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<()> {
+/// Runs these commands, which end at revision 3, and restores two of the three members to the mark `good`.
+fn restore_two_members(lines: &[&str]) -> anyhow::Result<(Place, Cluster)> {
     let place = Place::directory()?;
     let args = ["--backup-url", &place.url, "--backup-interval", "100ms"];
     let mut cluster = Cluster::start_with(&[&subject_as("3.7"); 3], &args, |_, _| Ok(()))?;
-    // The mark is not the last state of its revision.
-    for line in ["put key value", "backup mark good", "role add later", "backup mark other", "put key wrong"]
-    {
+    for line in lines {
         run(&cluster.members[0], &Vec::from_iter(line.split(' ')))?;
     }
     place.wait_stored(1, 3)?;
@@ -278,7 +276,39 @@ fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<
     }
     cluster.members[..2].iter_mut().try_for_each(Member::spawn)?;
     place.wait_stored(2, 2)?;
+    Ok((place, cluster))
+}
 
+/// The archive does not show whether the running members began before or after a full backup of their last entry.
+#[test]
+fn a_late_member_needs_the_mark_if_a_full_backup_may_hold_an_offline_change() -> anyhow::Result<()> {
+    let lines = [
+        "user add root:secret",
+        "put key value",
+        "backup mark good",
+        "backup now",
+        "role add later",
+        "put key wrong",
+    ];
+    let (place, cluster) = restore_two_members(&lines)?;
+    let restore = |point: &str| {
+        let flags = [point, "--timeline=1", "--bump-revision=2000000000", "--mark-compacted"];
+        place.restore(&cluster.members[2], "n2", cluster.initial(), &flags)
+    };
+
+    let refused = restore("--to-revision=2").err().context("the members could differ")?;
+    ensure!(refused.to_string().contains("pass their --to-mark"), "{refused}");
+    restore("--to-mark=good")?;
+    Ok(())
+}
+
+#[test]
+fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<()> {
+    // The mark is not the last state of its revision.
+    let lines = ["put key value", "backup mark good", "role add later", "backup mark other", "put key wrong"];
+    let (place, mut cluster) = restore_two_members(&lines)?;
+
+    let initial = cluster.initial().to_owned();
     let late = &mut cluster.members[2];
     let bump = "--bump-revision=2000000000 --mark-compacted";
     let restore =
