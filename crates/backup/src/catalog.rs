@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use crate::Moment;
 use crate::focus::Scope;
 use crate::layout::{FullName, LogName, MarkName, Name};
 use crate::records::{Mark, Renewal, Report};
-use crate::{Moment, Target};
 
 /// A stored object and its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,19 +205,12 @@ impl Catalog {
     }
 
     /// Returns whether a replay from `full` up to entry `index` lacks an offline change that the claim record states.
-    /// A `target` revision that already existed before the change needs no such change.
-    pub(crate) fn misses_offline_change(&self, full: &FullName, index: u64, target: Target) -> bool {
-        let logs = self.logs(full.line).iter().map(|log| log.name.point());
-        let first_at_target = std::iter::once(full.point())
-            .chain(logs)
-            .find(|point| point.revision.is_some_and(|revision| target == Target::Revision(revision)));
-
+    pub(crate) fn misses_offline_change(&self, full: &FullName, index: u64) -> bool {
         let mut changes = self.report(full.line).into_iter().flat_map(|report| &report.offline_changes);
         changes.any(|change| {
             let has_change =
                 full.index > change.after || (full.index == change.after && change.full == Some(full.time));
-            let is_earlier = first_at_target.is_some_and(|point| point.index <= change.after);
-            !has_change && !is_earlier && index > change.after
+            !has_change && index > change.after
         })
     }
 

@@ -233,7 +233,7 @@ pub async fn restore_observed(
     replayed.restored.is_short |= replayed.restored.index < first_choice;
     // It may also have been the only record of a run of `etcdutl auth`.
     let has_skipped = first_damage.is_some() || !locked.is_empty();
-    let misses_change = catalog.misses_offline_change(&plan.full.name, replayed.restored.index, plan.target);
+    let misses_change = catalog.misses_offline_change(&plan.full.name, replayed.restored.index);
     if misses_change || (has_skipped && has_root_user(disk, file)?) {
         replayed.is_unverified = true;
         observer.notify(Event::Unverified { index: first_choice });

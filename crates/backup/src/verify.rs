@@ -130,7 +130,7 @@ pub async fn verify(
 }
 
 fn misses_offline_change(catalog: &Catalog, verification: &Verification) -> bool {
-    catalog.misses_offline_change(&verification.from, verification.to.index, Target::Newest)
+    catalog.misses_offline_change(&verification.from, verification.to.index)
 }
 
 /// Replays the entries after the end of `verification` onto `file`. Damaged objects stay in `catalog`, because a replay from a later full

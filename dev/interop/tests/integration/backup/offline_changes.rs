@@ -93,7 +93,12 @@ fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Re
             "{ran:?}"
         );
     }
-    ensure!(restore(&member, &["--to-revision=2"])?.code == 0);
+
+    // The first change was made at revision 2, so that revision lacks it too.
+    let refused = restore(&member, &["--to-revision=2"])?;
+    ensure!(refused.code == 1 && refused.stderr.contains("--timeline=1 --to-revision=2"), "{refused:?}");
+    let accepted = restore(&member, &["--timeline=1", "--to-revision=2"])?;
+    ensure!(accepted.code == 0 && accepted.stdout.contains("NOT VERIFIED"), "{accepted:?}");
     follow_advice_of_verify(&mut member, &url)
 }
 
@@ -200,7 +205,7 @@ fn a_restore_does_not_bring_back_a_password_that_was_reset() -> anyhow::Result<(
 
     let fulls = std::fs::read_dir(place.dir().join("archive/full"))?.flatten().map(|entry| entry.path());
     std::fs::remove_file(fulls.max().context("no full backup")?)?;
-    for command in ["restore --dry-run", "verify"] {
+    for command in ["restore --dry-run", "restore --dry-run --to-revision=2", "verify"] {
         ensure!(place.expect(1, command)?.contains("not verified"), "{command}");
     }
     follow_advice_of_verify(&mut member, &place.url)
