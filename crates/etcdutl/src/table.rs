@@ -145,11 +145,6 @@ pub(crate) const IDENTITY: FlagSpec = FlagSpec::path(
     "file with the age private key for an encrypted archive, as written by age-keygen",
 );
 
-const VERIFY_SINCE: FlagSpec = FlagSpec::new(
-    "since",
-    Kind::Text,
-    "start at the first full backup since this time (default: the oldest)",
-);
 pub(crate) const SCRATCH_DIR: FlagSpec =
     FlagSpec::path("scratch-dir", "directory for temporary databases (default: $TMPDIR, or /tmp)");
 
@@ -466,7 +461,7 @@ pub static ROOT: Command = Command::group(
                     ),
                 command("verify", " <URL>", Run::BackupVerify, "Verifies an archive by replaying it into a temporary database")
                     .exactly(1)
-                    .flags(&[IDENTITY, SCRATCH_DIR, VERIFY_SINCE])
+                    .flags(&[IDENTITY, SCRATCH_DIR])
                     .long(
                         "Replays every change in an archive into a temporary database, and compares the result with each full backup.\n\
                          It does not modify the archive. The exit code is 1 if an object is damaged or missing, if a full backup\n\

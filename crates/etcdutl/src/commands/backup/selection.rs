@@ -74,7 +74,7 @@ pub fn query(flags: &Flags, selectors: Vec<Selector>) -> Result<Query, Failure> 
 }
 
 /// Reads the flag `name`, if it is given.
-pub(super) fn time(flags: &Flags, name: &str) -> Result<Option<Moment>, Failure> {
+fn time(flags: &Flags, name: &str) -> Result<Option<Moment>, Failure> {
     let time = flags.is_given(name).then(|| moment(&flags.text(name)));
     time.transpose().map_err(|reason| Failure::arguments(format!("--{name} {reason}")))
 }

@@ -8,12 +8,11 @@ use backup::layout::{FullName, Name};
 use backup::restore::{Event, Restored};
 use backup::timeline::Unaccepted;
 use backup::verify::{Verification, verify};
-use backup::{Catalog, Moment};
 use env::Disk;
 
 use super::archive::Archive;
-use super::output::{self, Reason, Refusal};
-use super::{block_on, open_with_key, selection, verify_report};
+use super::output::{self, Refusal};
+use super::{block_on, open_with_key, verify_report};
 use crate::commands::Invocation;
 use crate::failure::Failure;
 use crate::files;
@@ -54,29 +53,15 @@ pub(super) enum Fault {
 /// Runs `backup verify`.
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::run(invocation, || {
-        let since = selection::time(&invocation.flags, "since")?;
         let store = open_with_key(&invocation.arg_text(0), &invocation.flags)?;
         let scratch = files::scratch(&invocation.flags.text("scratch-dir"))?;
 
         block_on(async {
-            let mut archive = Archive::read_after_uploads(store).await?;
-            since.map_or(Ok(()), |since| forget_before(&mut archive.catalog, since))?;
-
+            let archive = Archive::read_after_uploads(store).await?;
             let verdict = verify_archive(&archive, &scratch.disk, &scratch.dir).await?;
             Ok(verify_report::render(&verdict, &archive))
         })
     })
-}
-
-/// Leaves out the full backups before the first one that was taken at `since` or later.
-fn forget_before(catalog: &mut Catalog, since: Moment) -> Result<(), Refusal> {
-    let earlier = catalog.all_fulls().iter().take_while(|full| full.name.time < since);
-    catalog.forget_all(&Vec::from_iter(earlier.map(|full| Name::Full(full.name))));
-
-    if catalog.all_fulls().is_empty() {
-        return Err(Reason::TooNew.with(format!("no full backup was taken since {since}")));
-    }
-    Ok(())
 }
 
 /// Restores every timeline in `dir`. An error means that there is no verdict.
@@ -128,6 +113,8 @@ fn faults_of_runs(runs: &[Verification]) -> Vec<Fault> {
 
 #[cfg(test)]
 mod tests {
+    use backup::Moment;
+
     use super::*;
 
     #[test]

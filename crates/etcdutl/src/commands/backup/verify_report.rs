@@ -30,8 +30,8 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
     Report { text, json, errors }
 }
 
-/// Says how to get past a period that cannot be restored, which fails every verification until retention deletes it.
-fn advice(Verdict { runs, faults }: &Verdict) -> Option<String> {
+/// Says what to do about a period that cannot be restored, and for how long it fails the verification.
+fn advice(Verdict { runs, faults }: &Verdict) -> Option<&'static str> {
     let (last, earlier) = runs.split_last()?;
     let lacks_end = |fault: &Fault| match fault {
         Fault::Gap(Gap { line, extent: Extent::Unreachable { .. } | Extent::Tail { .. }, .. }) => {
@@ -43,12 +43,12 @@ fn advice(Verdict { runs, faults }: &Verdict) -> Option<String> {
         |fault: &Fault| matches!(fault, Fault::Gap(_) | Fault::ShortLog(_) | Fault::Unverified(_));
 
     if last.is_unverified || last.to.is_short || faults.iter().any(lacks_end) {
-        Some("If the cluster is still running, run `etcdctl backup now`, and verify again.\n".to_owned())
+        Some("If the cluster is still running, run `etcdctl backup now`, and verify again.\n")
     } else if faults.iter().any(is_period) && !earlier.is_empty() {
-        Some(format!(
-            "A new full backup does not repair an earlier period. To verify only the last range above, add --since={}\n",
-            last.from.time
-        ))
+        Some(
+            "A new full backup does not repair an earlier period. The verification fails until retention deletes that \
+             period, which it does once two later full backups are older than --backup-retention.\n",
+        )
     } else {
         None
     }

@@ -102,7 +102,7 @@ fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Re
     follow_advice_of_verify(&mut member, &url)
 }
 
-/// Checks that a verification that fails because of a lost full backup passes once the user has done what it prints.
+/// Checks that a verification that fails because of a lost full backup asks for a new one, and then says how long it fails.
 fn follow_advice_of_verify(member: &mut Member, url: &str) -> anyhow::Result<()> {
     let failed = etcdutl(member, &["backup", "verify", url])?;
     ensure!(failed.code == 1 && failed.stdout.contains("run `etcdctl backup now`"), "{failed:?}");
@@ -111,12 +111,7 @@ fn follow_advice_of_verify(member: &mut Member, url: &str) -> anyhow::Result<()>
     member.stop()?;
 
     let failed = etcdutl(member, &["backup", "verify", url])?;
-    let since = failed.stdout.split_whitespace().find(|word| word.starts_with("--since="));
-    let passed = etcdutl(member, &["backup", "verify", url, since.with_context(|| format!("{failed:?}"))?])?;
-    ensure!(failed.code == 1 && passed.code == 0, "{failed:?} {passed:?}");
-
-    let too_late = etcdutl(member, &["backup", "verify", url, "--since=2999-01-01"])?;
-    ensure!(too_late.code == 1 && too_late.stderr.contains("no full backup was taken since"), "{too_late:?}");
+    ensure!(failed.code == 1 && failed.stdout.contains("fails until retention deletes"), "{failed:?}");
     Ok(())
 }
 
