@@ -65,8 +65,6 @@ pub struct Catalog {
     pub(crate) last_written_mark: Option<MarkName>,
     /// The record of that mark, after [`Store::read_further_signs`](crate::store::Store::read_further_signs).
     pub(crate) newest_mark: Option<Mark>,
-    /// Whether that record was left out, because a running member has yet to upload the mark's entries.
-    pub(crate) has_pending_mark: bool,
     /// Whether the caller expects no further uploads. A [proof](crate::proof) then tolerates the usual loss.
     pub has_stopped_growing: bool,
     /// Whether the archive has a manifest.

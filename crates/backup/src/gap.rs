@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::catalog::Point;
 use crate::records::Renewal;
 use crate::store::{Store, StoreError};
-use crate::{Catalog, Moment, claim};
+use crate::{Catalog, Moment};
 
 const MINUTE: u64 = 60 * 1000;
 /// One hour in milliseconds, which is the shortest possible retention period.
@@ -25,7 +25,7 @@ pub struct Gap {
     /// Where the gap is.
     pub extent: Extent,
     /// Whether the gap is a normal result of retention or of a lifecycle rule. For example, gaps are expected between
-    /// old full backups that are kept longer than the log objects. So is one whose entries were not due for upload.
+    /// old full backups that are kept longer than the log objects.
     pub is_expected: bool,
 }
 
@@ -146,10 +146,6 @@ impl Catalog {
         // only gaps before that object. Leave out the timeline's last object, because retention always keeps it.
         let oldest = logs.iter().map(|log| log.name.last).filter(|index| *index < last.index).min();
         let has_log_until = |point: Point| oldest.is_some_and(|oldest| oldest <= point.index);
-        // A full backup can be ahead of the log by one `--backup-interval`, which may be minutes long.
-        let has_all_due = self
-            .claim(line)
-            .is_some_and(|record| record.report.is_some() && sign_in(record, last.index).is_none());
         let runs = self.runs(line);
         let between = runs.windows(2).map(|pair| {
             let (before, after) = (pair[0].to, pair[1].from);
@@ -159,8 +155,7 @@ impl Catalog {
             let may_have_expired = !has_log_until(after) || (!has_log_until(before) && is_older(before, DAY));
             // Nothing after the last log object can have expired before that object is older than any retention.
             let follows_recent_log = before.index >= last.index && !is_older(last, HOUR);
-            let is_not_due = before.index >= last.index && has_all_due;
-            (Extent::Between { before, after }, is_not_due || (may_have_expired && !follows_recent_log))
+            (Extent::Between { before, after }, may_have_expired && !follows_recent_log)
         });
         let has_ended = self.restorable_lines().next_back() > Some(line);
         let end = match runs.last() {
@@ -203,7 +198,7 @@ impl Catalog {
     }
 
     /// Returns the newest timeline, and the index and time of a full backup or mark that is ahead of its log.
-    pub(crate) fn ahead_of_log(&self) -> Option<(u64, u64, Moment)> {
+    fn ahead_of_log(&self) -> Option<(u64, u64, Moment)> {
         let line = self.restorable_lines().next_back()?;
         let last_logged = self.logs(line).iter().map(|log| log.name.last).max()?;
 
@@ -248,15 +243,6 @@ pub async fn survey_after_uploads(
         tokio::time::sleep(Duration::from_secs(pause)).await;
         now.0 += pause * 1000;
         catalog = survey().await?;
-    }
-
-    // A running member may upload only every few minutes. Until then, its newest mark would look like a loss.
-    if let Some((line, index, _)) = catalog.ahead_of_log()
-        && index > catalog.last_entry(line)
-        && claim::is_shipped(store, &catalog, line).await?
-    {
-        catalog.newest_mark = None;
-        catalog.has_pending_mark = true;
     }
     Ok(catalog)
 }
@@ -395,40 +381,16 @@ mod tests {
         }
     }
 
+    /// The last renewal of a killed member's claim can be 30 seconds older than its last upload.
     #[test]
-    fn a_full_backup_ahead_of_the_log_leaves_a_gap_only_if_the_entries_were_due() {
-        let overdue = Some(records::Unarchived { index: 18, revision: 18 });
-        for (fulls, shipped, unarchived, expected) in [
-            (&[10, 20][..], 15, None, 0),
-            (&[10, 20, 30], 12, None, 0),
-            (&[10, 20], 18, None, 1),
-            (&[10, 20], 15, overdue, 1),
-        ] {
+    fn an_old_claim_does_not_excuse_missing_entries_before_a_full_backup() {
+        for (fulls, shipped) in [(&[10, 20][..], 12), (&[10, 20], 15), (&[10, 13, 30], 12)] {
             let mut catalog = archive(fulls, &[(0, 11, 12), (0, 13, 15)]);
-            let report = Some(records::Report { unarchived, ..Default::default() });
-            let shipper = Shipper { shipped, ended: true, ..Shipper::default() };
+            let report = Some(records::Report::default());
+            let shipper = Shipper { shipped, ..Shipper::default() };
             catalog.claims.insert(1, Some(Renewal { shipper, report, ..Renewal::default() }));
 
-            assert_eq!(gaps(&catalog).len(), expected, "{fulls:?} {shipped} {unarchived:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_mark_ahead_of_the_log_is_no_loss_while_its_uploader_runs() {
-        for is_running in [true, false] {
-            let store = log_behind_a_full_backup(Some(Shipper { shipped: 15, ..Shipper::default() })).await;
-            let name = crate::layout::MarkName::new("fresh").unwrap();
-            let mark = records::Mark { line: 1, index: 22, revision: 22, time: Moment(0) };
-            store.put(&Name::Mark(name.clone()), records::write_mark(&name, mark)).await.unwrap();
-            let renew = async {
-                tokio::time::sleep(claim::INTERVAL).await;
-                let record = Shipper { shipped: 15, beat: u64::from(is_running), ..Shipper::default() };
-                store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&record)).await.unwrap();
-            };
-
-            let (catalog, ()) = tokio::join!(survey_after_uploads(&store, Moment(HOUR), || {}), renew);
-
-            assert_eq!(catalog.unwrap().later_changes(1).is_none(), is_running);
+            assert_eq!(gaps(&catalog), [("between", 15)], "{fulls:?} {shipped}");
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use crate::gap::survey_after_uploads;
+use crate::gap::{Extent, Gap, Sign, survey_after_uploads};
 use crate::layout::Name;
 use crate::merge::is_intact;
 use crate::records::{self, Manifest, Renewal};
@@ -34,6 +34,12 @@ pub enum MirrorError {
         url: String,
         name: Name,
     },
+    /// A mark is ahead of the source's log, so the copy refuses a restore of the latest state, as the source does.
+    #[error(
+        "all objects were copied, but {0}. If the cluster is still running, copy again after its next upload \
+         (see --backup-interval)"
+    )]
+    MarkAhead(Box<Gap>),
     /// A cluster was restored from the destination, and has written its own timeline there.
     #[error(
         "{url} has diverged from the source: a cluster restored from it wrote its own timeline {line}. Choose an empty destination"
@@ -50,7 +56,8 @@ pub enum MirrorError {
 /// `to`, not even objects that `from` no longer has. A mark is replaced if `from` has reused its name.
 ///
 /// # Errors
-/// A request to the object storage failed, or `to` holds a different or diverged archive.
+/// A request to the object storage failed, `to` holds a different or diverged archive, or `from` lacks the entries
+/// before a mark.
 pub async fn mirror(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Result<(), MirrorError> {
     // If an object was merged and deleted meanwhile, list again to find the merged object. Also list again if the copy
     // would have a gap, in case the listing was at fault.
@@ -61,6 +68,9 @@ pub async fn mirror(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> 
             pass @ Pass::Doubtful if previous.as_ref() == Some(&pass) => return Ok(()),
             Pass::Lacks(name) if previous == Some(Pass::Lacks(name.clone())) => {
                 return Err(MirrorError::Missing { url: from.url().to_owned(), name });
+            }
+            Pass::MarkAhead(gap) if matches!(previous, Some(Pass::MarkAhead(_))) => {
+                return Err(MirrorError::MarkAhead(gap));
             }
             pass => previous = Some(pass),
         }
@@ -74,6 +84,8 @@ enum Pass {
     Doubtful,
     /// This listed object did not exist when its turn came.
     Lacks(Name),
+    /// Every listed object was copied, but the entries before a mark are not among them.
+    MarkAhead(Box<Gap>),
 }
 
 /// Lists both archives once, and copies the objects that `to` lacks.
@@ -83,6 +95,7 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     let earlier = survey_after_uploads(from, now, || {}).await?;
     let (mut source, target) = (from.catalog().await?, to.catalog().await?);
     source.claims = earlier.claims.clone();
+    source.newest_mark = earlier.newest_mark;
     let has_same_marks = source.marks == earlier.marks;
     source.marks.retain(|mark| earlier.marks.contains(mark));
     let manifest = read_record(from, &Name::Manifest).await?;
@@ -111,9 +124,6 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
         if there.contains(&name.to_string()) && !is_outdated_mark(from, to, &name).await? {
             continue;
         }
-        if earlier.has_pending_mark && is_ahead_of_log(from, &source, &name).await? {
-            continue;
-        }
         match copy(from, to, &name).await {
             Err(error) if error.is_missing() => missing = Some(name),
             copied => {
@@ -128,15 +138,14 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     }
     copy_claims(from, &earlier, to, &target).await?;
 
+    let tail = source.restorable_lines().next_back().and_then(|line| source.missing_tail(line));
+    if let Some(gap @ Gap { extent: Extent::Tail { sign: Sign::Mark { .. }, .. }, .. }) = tail {
+        return Ok(Pass::MarkAhead(Box::new(gap)));
+    }
+
     let is_listed = |line| source.lines.contains(&line) && source.later_changes(line).is_none();
     let is_whole = source.unexpected_gaps().is_empty() && source.restorable_lines().all(is_listed);
     Ok(if is_whole && has_same_marks { Pass::Whole } else { Pass::Doubtful })
-}
-
-/// Returns whether `name` is a mark whose entries are not uploaded yet.
-async fn is_ahead_of_log(from: &Store, source: &Catalog, name: &Name) -> Result<bool, StoreError> {
-    let Name::Mark(name) = name else { return Ok(false) };
-    Ok(matches!(from.find_mark(name).await?, Some(Ok(mark)) if mark.index > source.last_entry(mark.line)))
 }
 
 /// Writes the source's claim records as released ones, unless a cluster has continued the timeline in the copy.
@@ -281,12 +290,9 @@ mod tests {
         let name = MarkName::new("last").unwrap();
         let mark = |index| records::write_mark(&name, Mark { line: 1, index, revision: 2, time: Moment(2) });
 
-        for (claim, mark, lacks_changes) in [
-            (claim(9), mark(9), false),
-            (claim(12), mark(9), true),
-            (claim(9), mark(10), true),
-            ("{".into(), mark(9), true),
-        ] {
+        for (claim, mark, lacks_changes) in
+            [(claim(9), mark(9), false), (claim(12), mark(9), true), ("{".into(), mark(9), true)]
+        {
             from.put(&Name::Shipper { line: 1, epoch: 3 }, claim).await.unwrap();
             from.put(&Name::Mark(name.clone()), mark).await.unwrap();
             let to = Store::in_memory();
@@ -297,6 +303,54 @@ mod tests {
             assert_eq!(copy.later_changes(1).is_some(), lacks_changes);
             assert!(copy.claim(1).is_none_or(|record| record.shipper.ended));
         }
+    }
+
+    /// Returns an archive whose log ends with entry 9, and whose uploader has not released its claim.
+    async fn archive_until_entry_9() -> Store {
+        let store = Store::in_memory();
+        let time = Moment(1);
+        let full = Name::Full(FullName { line: 1, index: 1, revision: 1, time, encrypted: false });
+        let log = Name::Log(LogName { level: 0, line: 1, first: 2, last: 9, revision: Some(9), time });
+        for name in [Name::Manifest, full, log] {
+            store.put(&name, "unread".into()).await.unwrap();
+        }
+
+        renew_claim(&store, 0).await;
+        store
+    }
+
+    async fn renew_claim(store: &Store, beat: u64) {
+        let claim = records::Shipper { shipped: 9, beat, ..Default::default() };
+        store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&claim)).await.unwrap();
+    }
+
+    async fn put_mark(store: &Store, name: &str, line: u64, index: u64) {
+        let name = MarkName::new(name).unwrap();
+        let mark = Mark { line, index, revision: index as i64, time: Moment(2) };
+        store.put(&Name::Mark(name.clone()), records::write_mark(&name, mark)).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_mark_that_awaits_its_entries_replaces_the_older_one_and_fails_the_copy() {
+        let (from, to) = (archive_until_entry_9().await, Store::in_memory());
+        put_mark(&from, "reused", 1, 5).await;
+        mirror(&from, &to, &mut |_| {}).await.unwrap();
+
+        put_mark(&from, "reused", 1, 12).await;
+        let copy = async { mirror(&from, &to, &mut |_| {}).await };
+        let keep_running = async {
+            tokio::time::sleep(claim::INTERVAL).await;
+            renew_claim(&from, 1).await;
+        };
+        let (copied, ()) = tokio::join!(copy, keep_running);
+
+        assert!(matches!(copied, Err(MirrorError::MarkAhead(_))), "{copied:?}");
+        let mark = to.find_mark(&MarkName::new("reused").unwrap()).await.unwrap();
+        assert_eq!(mark.unwrap().unwrap().index, 12);
+
+        let log = LogName { level: 0, line: 1, first: 10, last: 12, revision: Some(12), time: Moment(3) };
+        from.put(&Name::Log(log), "unread".into()).await.unwrap();
+        mirror(&from, &to, &mut |_| {}).await.unwrap();
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Renders the verdict of `backup verify` as text and as JSON.
 
-use backup::gap::{Extent, Gap};
+use backup::Catalog;
+use backup::gap::{Extent, Gap, Sign};
 use backup::layout::Name;
 use backup::observer::UNVERIFIED;
 use backup::verify::Verification;
@@ -18,6 +19,10 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
     let damage = faults.iter().filter(|fault| matches!(fault, Fault::DamagedObject { .. }));
     let mut text: String = damage.map(|fault| describe(fault, archive) + "\n").collect();
     text.extend(runs.iter().map(run_text));
+    if faults.iter().any(|fault| may_await_upload(fault, &archive.catalog)) {
+        text += "With a --backup-interval above one minute, the newest changes may not be uploaded yet. In that case, \
+                 verify again after that interval.\n";
+    }
     text.extend(advice(verdict));
 
     let json = without_nulls(json!({
@@ -28,6 +33,17 @@ pub(super) fn render(verdict: &Verdict, archive: &Archive) -> Report {
 
     let errors = faults.iter().map(|fault| describe(fault, archive)).collect();
     Report { text, json, errors }
+}
+
+/// Returns whether the fault is only that a full backup or a mark is ahead of the newest timeline's log.
+fn may_await_upload(fault: &Fault, catalog: &Catalog) -> bool {
+    let Fault::Gap(Gap { line, extent, .. }) = fault else { return false };
+    let is_ahead = match extent {
+        Extent::Between { before, .. } => catalog.logs(*line).iter().all(|log| log.name.last <= before.index),
+        Extent::Tail { sign, .. } => matches!(sign, Sign::Mark { .. }),
+        Extent::Unreachable { .. } | Extent::NoFullBackup { .. } => false,
+    };
+    is_ahead && catalog.restorable_lines().next_back() == Some(*line)
 }
 
 /// Says what to do about a period that cannot be restored, and for how long it fails the verification.
@@ -99,4 +115,25 @@ fn run_json(run: &Verification) -> Value {
         "equalFullBackups": run.equal,
         "differentFullBackups": run.different.len(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use backup::Moment;
+    use backup::layout::{FullName, LogName};
+
+    use super::*;
+
+    #[test]
+    fn only_a_gap_after_the_last_log_object_may_await_an_upload() {
+        let time = Moment(1);
+        let full = |index| FullName { line: 1, index, revision: 1, time, encrypted: false }.to_string();
+        let log = |first| LogName { level: 0, line: 1, first, last: first, revision: None, time }.to_string();
+
+        for (last_entry, expected) in [(12, true), (21, false)] {
+            let catalog = Catalog::new([full(10), log(11), log(last_entry), full(20)].map(|name| (name, 1)));
+            let fault = Fault::Gap(catalog.unexpected_gaps()[0]);
+            assert_eq!(may_await_upload(&fault, &catalog), expected);
+        }
+    }
 }
