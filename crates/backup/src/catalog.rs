@@ -62,9 +62,9 @@ pub struct Catalog {
     /// The newest claim record of each timeline, or `None` if it is listed but cannot be read. A survey reads them
     /// before it lists the log objects, so that every upload that they announce is already stored.
     pub(crate) claims: BTreeMap<u64, Option<Renewal>>,
-    pub(crate) last_written_mark: Option<MarkName>,
-    /// The record of that mark, after [`Store::read_further_signs`](crate::store::Store::read_further_signs).
-    pub(crate) newest_mark: Option<Mark>,
+    /// The mark with the highest index of each timeline, after
+    /// [`Store::read_further_signs`](crate::store::Store::read_further_signs).
+    pub(crate) newest_marks: BTreeMap<u64, Mark>,
     /// Whether the caller expects no further uploads. A [proof](crate::proof) then tolerates the usual loss.
     pub has_stopped_growing: bool,
     /// Whether the archive has a manifest.

@@ -123,7 +123,7 @@ impl Catalog {
             Some(None) => Some(Sign::UnreadableClaim),
             None => None,
         };
-        let mark = self.newest_mark.filter(|mark| mark.line == line && mark.index > last_entry);
+        let mark = self.newest_marks.get(&line).filter(|mark| mark.index > last_entry);
         let sign = claimed.or(mark.map(|mark| Sign::Mark { revision: mark.revision }))?;
 
         // Changes that never reached the archive are no fault of it, once the cluster has been restored without them.
@@ -203,7 +203,7 @@ impl Catalog {
         let last_logged = self.logs(line).iter().map(|log| log.name.last).max()?;
 
         let full = self.fulls(line).last().map(|full| (full.name.index, full.name.time));
-        let mark = self.newest_mark.filter(|mark| mark.line == line).map(|mark| (mark.index, mark.time));
+        let mark = self.newest_marks.get(&line).map(|mark| (mark.index, mark.time));
         let (index, time) = full.max(mark).filter(|(index, _)| *index > last_logged)?;
         Some((line, index, time))
     }

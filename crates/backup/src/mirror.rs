@@ -95,7 +95,7 @@ async fn copy_new(from: &Store, to: &Store, notify: &mut dyn FnMut(&Name)) -> Re
     let earlier = survey_after_uploads(from, now, || {}).await?;
     let (mut source, target) = (from.catalog().await?, to.catalog().await?);
     source.claims = earlier.claims.clone();
-    source.newest_mark = earlier.newest_mark;
+    source.newest_marks = earlier.newest_marks.clone();
     let has_same_marks = source.marks == earlier.marks;
     source.marks.retain(|mark| earlier.marks.contains(mark));
     let manifest = read_record(from, &Name::Manifest).await?;
@@ -351,6 +351,22 @@ mod tests {
         let log = LogName { level: 0, line: 1, first: 10, last: 12, revision: Some(12), time: Moment(3) };
         from.put(&Name::Log(log), "unread".into()).await.unwrap();
         mirror(&from, &to, &mut |_| {}).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn no_other_mark_hides_one_whose_entries_are_lost() {
+        for (name, line, index) in [("weekly", 1, 5), ("annual", 1, 9), ("trial", 2, 20)] {
+            let (from, to) = (archive_until_entry_9().await, Store::in_memory());
+            put_mark(&from, "before-upgrade", 1, 12).await;
+            put_mark(&from, name, line, index).await;
+
+            let copied = mirror(&from, &to, &mut |_| {}).await;
+            assert!(matches!(copied, Err(MirrorError::MarkAhead(_))), "{name}: {copied:?}");
+
+            let mut copy = to.survey().await.unwrap();
+            to.read_further_signs(&mut copy).await.unwrap();
+            assert!(copy.later_changes(1).is_some(), "{name}");
+        }
     }
 
     #[tokio::test]

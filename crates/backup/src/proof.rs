@@ -242,7 +242,7 @@ mod tests {
         let error = |text: &str| Report { errors: vec![text.to_owned()], ..Report::default() };
         let behind = Report { unarchived: Some(Unarchived { index: 54, revision: 50 }), ..Report::default() };
         let mut marked = chain(Some(record(20, 20, Report::default())));
-        marked.newest_mark = Some(Mark { line: 1, index: 21, revision: 21, time: Moment(0) });
+        marked.newest_marks.insert(1, Mark { line: 1, index: 21, revision: 21, time: Moment(0) });
         let mut unreadable = chain(None);
         unreadable.claims.insert(1, None);
 

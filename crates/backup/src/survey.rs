@@ -10,6 +10,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
 use crate::catalog::Stored;
 use crate::focus::Focus;
 use crate::layout::{LogName, Name};
@@ -34,6 +36,8 @@ const FULL_MARGIN: u64 = 3_600_000;
 const SMALL_BYTES: u64 = 1 << 20;
 /// The number of objects per level that are listed outside the [`Focus`], in addition to [`Limits::covered`].
 const UNFOCUSED_OBJECTS: usize = 2000;
+/// How many marks are read at a time.
+const CONCURRENT_MARKS: usize = 32;
 /// The longest period that one object spans, in milliseconds.
 const DAY: u64 = 24 * 3_600_000;
 
@@ -105,8 +109,7 @@ impl Store {
         focus: Focus,
     ) -> Result<Survey, StoreError> {
         outline.scope.focus = focus;
-        let Catalog { marks, last_written_mark, .. } = Catalog::from_listed(self.list_all("marks/").await?);
-        (outline.marks, outline.last_written_mark) = (marks, last_written_mark);
+        outline.marks = Catalog::from_listed(self.list_all("marks/").await?).marks;
         outline.has_manifest = self.find_object(&Name::Manifest).await?.is_some();
         self.read_claims(&mut outline).await?;
 
@@ -140,8 +143,8 @@ impl Store {
         Ok(())
     }
 
-    /// Adds what else may show that the archive lacks changes: a claim record that the listing has left out, and the mark
-    /// that was stored last. Members do without, because it costs requests.
+    /// Adds what else may show that the archive lacks changes: a claim record that the listing has left out, and the newest
+    /// mark of each timeline. Members do without, because it costs requests.
     pub async fn read_further_signs(&self, catalog: &mut Catalog) -> Result<(), StoreError> {
         for line in Vec::from_iter(catalog.restorable_lines()) {
             let listed = catalog.shippers.iter().find(|(of, _)| *of == line).map_or(0, |(_, epoch)| *epoch);
@@ -150,9 +153,12 @@ impl Store {
             }
         }
 
-        if let Some(name) = &catalog.last_written_mark {
-            catalog.newest_mark = self.find_mark(name).await?.and_then(Result::ok);
-        }
+        // All marks are read, because the times of their objects do not show their order, least of all in a copy.
+        let reads = Vec::from_iter(catalog.marks.iter().map(|name| self.find_mark(name)));
+        let found: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_MARKS).try_collect().await?;
+        let mut marks = Vec::from_iter(found.into_iter().flatten().flatten());
+        marks.sort_by_key(|mark| mark.index);
+        catalog.newest_marks = marks.into_iter().map(|mark| (mark.line, mark)).collect();
         Ok(())
     }
 

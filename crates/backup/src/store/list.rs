@@ -99,15 +99,9 @@ impl Catalog {
         // with any date.
         let own = objects.iter().filter(|object| Name::parse(&object.path).is_some());
         let written = own.map(|object| object.written).max();
-        let marks = objects.iter().filter_map(|object| match Name::parse(&object.path)? {
-            Name::Mark(name) => Some((object.written, name)),
-            _ => None,
-        });
-        let last_written_mark = marks.max().map(|(_, name)| name);
 
         let mut catalog = Self::new(objects.into_iter().map(|object| (object.path, object.bytes)));
         catalog.written = written;
-        catalog.last_written_mark = last_written_mark;
         catalog
     }
 }
