@@ -36,7 +36,7 @@ pub enum MirrorError {
     },
     /// A mark is ahead of the source's log, so the copy refuses a restore of the latest state, as the source does.
     #[error(
-        "all objects were copied, but {0}. If the cluster is still running, copy again after its next upload \
+        "{0}. All existing objects were copied. If the cluster is still running, copy again after its next upload \
          (see --backup-interval)"
     )]
     MarkAhead(Box<Gap>),
