@@ -5,15 +5,17 @@
 //! `RETCD_BACKUP_RUNS=6 RETCD_BACKUP_FAULTS=10` covers all pairs of options. `RETCD_BACKUP_SEED` selects other sequences.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use backup::layout::Name;
+use backup::store::{Missing, Store};
 use bench::load::ops::Draw;
 use interop::cluster::{Cluster, eventually};
 use interop::member::Member;
-use interop::number;
 use interop::programs::subject_as;
+use interop::{block_on, number};
 
 use super::{ctl, run};
 use crate::backup::place::Place;
@@ -251,14 +253,15 @@ impl Run {
     /// Deletes an object from the archive. Members notice this only in their next maintenance pass, but the tools must
     /// report it immediately.
     fn delete_object(&mut self, draw: &mut Draw) -> anyhow::Result<()> {
-        // MinIO keeps each object as a directory.
-        let folders =
-            ["archive/log/0", "objects/bucket/some/path/log/0"].map(|path| self.place.dir().join(path));
-        let objects = folders.iter().flat_map(std::fs::read_dir).flatten().flatten();
-        let mut objects: Vec<PathBuf> = objects.map(|object| object.path()).collect();
-        objects.sort();
-        let object = &objects[draw.below(objects.len() as u64) as usize];
-        std::fs::remove_file(object).or_else(|_| std::fs::remove_dir_all(object))?;
+        let variables = self.place.variables();
+        let variable = |name: &str| variables.iter().find(|set| set.0 == name).map(|set| set.1.to_owned());
+        block_on(async {
+            let store = Store::open(&self.place.url, Missing::Refused, &variable)?;
+            let objects = store.list("log/0/", None, usize::MAX).await?;
+            let object = &objects[draw.below(objects.len() as u64) as usize];
+            anyhow::Ok(store.delete(&Name::parse(&object.path).context("a log object")?).await?)
+        })?;
+
         self.write()?;
         eventually("the restore is complete, or verify fails", || {
             let verify = ["verify", &self.place.url, "--identity", &self.identity];
