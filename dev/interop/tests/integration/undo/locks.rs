@@ -213,7 +213,7 @@ fn candidates(member: &Member) -> anyhow::Result<String> {
 #[test]
 fn a_deposed_winner_returns_behind_its_successor() -> anyhow::Result<()> {
     let member = member_with_leases()?;
-    run_all(&member, "put a/q/x one --lease=abc; put a/q/z two --lease=def; put a/q/y one --lease=abc")?;
+    run_all(&member, "put a/q/x one --lease=abc; put a/q/z one --lease=abc; put a/q/y two --lease=def")?;
     run_all(&member, "del a/q/x; del a/q/ --prefix")?;
 
     expect(&member, 0, "undo --prefix=a/ --deletes-only --revisions=5-6 --yes")?;
@@ -229,6 +229,8 @@ fn candidates_from_a_snapshot_return_before_those_from_a_wal() -> anyhow::Result
     run_all(&member, "put b 1")?;
     let seed = save(&member, "seed.db")?;
     restore_upstream(&mut member, &seed)?;
+    // A restore resets the Raft index, whereas a purge does not.
+    run_all(&member, &["put c 1"; 10].join("; "))?;
     run_all(&member, "put a/q/x one --lease=abc; put a/q/y renewed --lease=def; del a/ --prefix")?;
     compact(&member)?;
 
