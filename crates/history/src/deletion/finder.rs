@@ -41,13 +41,15 @@ pub(crate) fn find_deletions(journal: &Journal, scope: &Scope, query: &Query) ->
 
 /// Recognises a lock by its history: a client that is still alive has given the key up, and another one has then
 /// created it with its own lease. A service that registers again has lost its earlier lease.
+/// A copy with the same value that has expired is taken for an attempted repair.
 fn mark_contested_keys(deletions: &mut [Deletion], journal: &Journal) {
     let mut leased = Vec::from_iter(deletions.iter_mut().filter(|deletion| deletion.before.lease != 0));
     let mut previous = HashMap::new();
     let mut contested = HashSet::new();
-    for Deletion { key, before, .. } in leased.iter().map(|deletion| &**deletion) {
-        if let Some(lease) = previous.insert(key.clone(), before.lease)
+    for Deletion { key, before, request, .. } in leased.iter().map(|deletion| &**deletion) {
+        if let Some((lease, identity)) = previous.insert(key.clone(), (before.lease, before.identity))
             && lease != before.lease
+            && (identity != before.identity || !request.has_expired)
             && !journal.is_lease_gone(lease)
         {
             contested.insert(key.clone());
