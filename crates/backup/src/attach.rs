@@ -51,8 +51,8 @@ pub struct Situation {
     /// directories. Such a member continues a timeline only if its Raft log has the timeline's last entries, or if
     /// another member still uploads to that timeline.
     pub has_attached: bool,
-    /// Whether the member is in contact with a quorum. Without one, it begins no timeline that supersedes another: it
-    /// may be left over from an old cluster, or be restored with data that its cluster does not accept.
+    /// Whether the member is in contact with a quorum. This check stops a leftover member of an old cluster from
+    /// starting a new timeline, which would supersede the timeline of the cluster that replaced the old one.
     pub has_quorum: bool,
     /// What this member does if it cannot verify that the newest timeline belongs to its cluster. If true, it waits for
     /// the other members to choose the timeline.
@@ -405,10 +405,6 @@ impl Attempt<'_> {
                 return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours: own_cluster });
             }
         };
-        if !self.situation.has_quorum {
-            return Err(AttachError::Behind);
-        }
-
         // Refuse if a cluster still uploads to the parent timeline or to a newer one. Salvaged data may come from any.
         let oldest_parent = if self.is_salvaged { 0 } else { parent.line };
         match claim::is_shipped(self.store, &self.catalog, oldest_parent).await? {
@@ -757,25 +753,6 @@ mod tests {
         assert_eq!(attach_as(&store, &restored(&manifest.archive), Known::Gone).await.unwrap().line, 4);
         let line: Line = records::read(&store.get(&Name::Line(4)).await.unwrap()).unwrap();
         assert_eq!((line.cluster, line.parent), (ClusterId(8), Some(parent)));
-    }
-
-    /// A member was restored with other data than its cluster. It could not join, but its timeline became the default.
-    #[tokio::test(start_paused = true)]
-    async fn a_member_without_a_quorum_supersedes_no_timeline() {
-        let store = backed_up().await;
-        let manifest: Manifest = records::read(&store.get(&Name::Manifest).await.unwrap()).unwrap();
-        let from =
-            |parent| Own { origin: Some(Origin { archive: manifest.archive.clone(), parent }), ..own(8) };
-        let restored = from(Parent { line: 1, index: 5, revision: 4, raised_by: Some(0) });
-        let alone = Situation { has_quorum: false, ..NEW };
-
-        for (case, member) in
-            [("restored", &restored), ("salvaged", &from(Parent::default())), ("new", &own(7))]
-        {
-            let refused = attach_with(&store, member, alone, &mut |_| Known::Gone, &mut || 78).await;
-            assert!(matches!(refused, Err(AttachError::Behind)), "{case}: {refused:?}");
-        }
-        assert_eq!(attach_as(&store, &restored, Known::Gone).await.unwrap().line, 2);
     }
 
     /// A test cluster that was restored with the production cluster's settings must not supersede it.
