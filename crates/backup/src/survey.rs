@@ -154,7 +154,14 @@ impl Store {
         }
 
         // All marks are read, because the times of their objects do not show their order, least of all in a copy.
-        let reads = Vec::from_iter(catalog.marks.iter().map(|name| self.find_mark(name)));
+        // One that the storage refuses, as after a move to an archive tier, shows nothing, like a damaged one.
+        let read = |name| async move {
+            match self.find_mark(name).await {
+                Err(error) if error.is_refusal() => Ok(None),
+                found => found,
+            }
+        };
+        let reads = Vec::from_iter(catalog.marks.iter().map(read));
         let found: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_MARKS).try_collect().await?;
         let mut marks = Vec::from_iter(found.into_iter().flatten().flatten());
         marks.sort_by_key(|mark| mark.index);
