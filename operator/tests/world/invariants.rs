@@ -336,7 +336,8 @@ fn check_choice(sim: &Sim, removed: &str) -> Checked {
     let spares_one = peers.values().any(|row| is_terminating(&row.name) && !sim.records[&row.name].leaving);
 
     // The quorum can need a terminating volume until a voter on a dead node is gone.
-    let is_of_no_use = is_terminating(removed) || sim.is_on_dead_node(removed);
+    let is_lasting = sim.volumes.get(removed).is_some_and(|disk| !disk.leaving);
+    let is_of_no_use = !is_lasting || sim.is_on_dead_node(removed);
     require(is_of_no_use || !spares_one, "a lasting volume is given up before a terminating one")
 }
 
