@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use doctor::state::Quarantine;
 
+use super::settings::is_move_pending;
 use super::step::{Change, Doing, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, Volume, World};
 use super::{Decision, adoption, pods, safety};
@@ -458,7 +459,9 @@ fn scale_down(world: &World, roster: &Roster, staying: &[&Peer]) -> Option<Decis
     };
 
     // The quorum may need that member until a voter that stays down is gone. One that is only unready still votes.
-    let stays_down = |member: &Member| member.is_overdue() && !member.knows_leader();
+    // One whose next pod is about to be created has not had its chance yet.
+    let stays_down =
+        |member: &Member| member.is_overdue() && !member.knows_leader() && !is_move_pending(world, member);
     for peer in staying.iter().filter(|peer| !peer.serves) {
         if world.member_of(peer).is_some_and(stays_down)
             && let Ok(decision) = mark(peer)

@@ -51,7 +51,11 @@ fn sequences_with_rejections_moved_volumes_and_foreign_edits_do_so_too() {
 
 #[test]
 fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
-    let saved = [128, 202].map(|seed| (seed, Case::RestoreInCopyThatHasNotServed));
+    let saved = [
+        (128, Case::RestoreInCopyThatHasNotServed),
+        (202, Case::RestoreInCopyThatHasNotServed),
+        (774_000_392, Case::NodeLostBesideTerminatingPvc),
+    ];
     for_each_seed(&saved, |seed| Sequence::run(seed, Faults::Crowding));
 }
 
