@@ -90,24 +90,38 @@ impl Deletions {
     fn owners(&self) -> Vec<Option<usize>> {
         let by_uid = self.index_by(Deletion::uid);
         let services = self.index_by(|deletion| self.service_name(deletion, "/services/specs/"));
+        // A WAL can show a deletion without the value, and so without the UID.
+        let without_value = self.index_by(|deletion| {
+            let object = self.scope.roots.locate(&deletion.key).filter(|_| !deletion.has_value())?;
+            Some((object.resource.to_owned(), object.namespace, object.name))
+        });
+
         let find = |deletion: &Deletion| {
             if deletion.grouping.is_bulk {
                 return None;
             }
 
             let is_cause = |index: &usize| self.all[*index].is_in_effect_at(deletion);
+            let is_recent = |index: &usize| {
+                let cause = &self.all[*index];
+                cause.ended.unwrap_or(cause.began).number().abs_diff(deletion.began.number())
+                    <= MAX_PAUSE_REVISIONS as u64
+            };
             // Endpoints name no owner, but Kubernetes deletes them right after their Service.
             if let Some(name) = self.service_name(deletion, "/services/endpoints/") {
-                let is_recent = |index: &usize| {
-                    let service = &self.all[*index];
-                    service.ended.unwrap_or(service.began).number().abs_diff(deletion.began.number())
-                        <= MAX_PAUSE_REVISIONS as u64
-                };
                 return services.get(&name)?.iter().copied().filter(is_recent).rfind(is_cause);
             }
 
             let owners = &deletion.before.object.as_ref()?.owners;
-            let deleted = owners.iter().map(|owner| by_uid.get(&*owner.uid)?.iter().copied().rfind(is_cause));
+            let deleted = owners.iter().map(|owner| {
+                if let Some(indexes) = by_uid.get(&*owner.uid) {
+                    return indexes.iter().copied().rfind(is_cause);
+                }
+
+                let namespace = self.scope.roots.locate(&deletion.key)?.namespace;
+                let name = (format!("{}s", owner.kind.to_lowercase()), namespace, &*owner.name);
+                without_value.get(&name)?.iter().copied().filter(is_recent).rfind(is_cause)
+            });
             deleted.collect::<Option<Vec<_>>>()?.into_iter().max()
         };
         self.all.iter().map(find).collect()

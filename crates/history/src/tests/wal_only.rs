@@ -188,6 +188,27 @@ fn deletions_form_incidents_as_in_any_other_source() {
     }
 }
 
+/// The Pods were taken for ordinary churn, because the UID of their owner is older than the WAL.
+#[test]
+fn an_owner_without_a_value_is_found_by_its_name() {
+    for (deleted, is_listed) in
+        [("replicasets/n/web", true), ("replicasets/m/web", false), ("jobs/n/web", false)]
+    {
+        let mut member = purged_member();
+        let owner = json!({ "kind": "ReplicaSet", "name": "web", "uid": "1", "controller": true });
+        let metadata = json!({ "uid": "2", "ownerReferences": [owner] });
+        let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata }).to_string();
+
+        member.write("/registry/pods/n/web-a", Some(&pod), Some(0));
+        member.write(&format!("/registry/{deleted}"), None, None);
+        member.write("/registry/pods/n/web-a", None, None);
+
+        let found = member.search_wal();
+        let mut listed = found.incidents.iter().flat_map(|incident| &incident.keys);
+        assert_eq!(listed.any(|key| key.ends_with(b"/web-a")), is_listed, "{deleted}");
+    }
+}
+
 #[test]
 fn an_overwritten_entry_is_ignored() {
     let mut member = purged_member();
