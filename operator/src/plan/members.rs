@@ -459,9 +459,12 @@ fn scale_down(world: &World, roster: &Roster, staying: &[&Peer]) -> Option<Decis
     };
 
     // The quorum may need that member until a voter that stays down is gone. One that is only unready still votes.
-    // One whose next pod is about to be created has not had its chance yet.
-    let stays_down =
-        |member: &Member| member.is_overdue() && !member.knows_leader() && !is_move_pending(world, member);
+    // One that new settings keep down returns when they are corrected.
+    let is_moving =
+        |member: &Member| is_move_pending(world, member) || member.has_served_with_other_settings();
+    let stays_down = |member: &Member| {
+        member.is_overdue() && !member.knows_leader() && (member.is_on_lost_node() || !is_moving(member))
+    };
     for peer in staying.iter().filter(|peer| !peer.serves) {
         if world.member_of(peer).is_some_and(stays_down)
             && let Ok(decision) = mark(peer)

@@ -54,7 +54,7 @@ fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
     let saved = [
         (128, Case::RestoreInCopyThatHasNotServed),
         (202, Case::RestoreInCopyThatHasNotServed),
-        (774_000_392, Case::NodeLostBesideTerminatingPvc),
+        (774_000_392, Case::NoRoomBesideTerminatingPvc),
     ];
     for_each_seed(&saved, |seed| Sequence::run(seed, Faults::Crowding));
 }

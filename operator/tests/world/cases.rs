@@ -16,6 +16,7 @@ pub enum Case {
     RecoveryBesideTerminatingPvc,
     UnreadyVoterBesideCutLink,
     ScaleDownWithUnreadyVoterAndTerminatingPvc,
+    NoRoomBesideTerminatingPvc,
     RestoreInCopyThatHasNotServed,
     RejectedPodReturnsWithOwnSettings,
     WithdrawnMove,
@@ -62,6 +63,10 @@ impl Sim {
             (
                 Case::ScaleDownWithUnreadyVoterAndTerminatingPvc,
                 shrinks && has_unready_voter && has_terminating_pvc,
+            ),
+            (
+                Case::NoRoomBesideTerminatingPvc,
+                has_terminating_pvc && self.pods.values().any(|pod| pod.waits_for_room()),
             ),
             (Case::RestoreInCopyThatHasNotServed, recovers && self.namespace > 0 && !self.noted.born),
             (Case::RejectedPodReturnsWithOwnSettings, self.pods.values().any(|pod| pod.rejected.is_some())),
