@@ -242,7 +242,7 @@ pub(super) async fn settle(
     Ok(AccountsOutcome::Applied(wanted))
 }
 
-/// Returns what replaces a restored password, which may have leaked, until the user's Secret exists. Nobody learns the
+/// Returns what replaces a restored password, which may have leaked, until the user's Secret exists. No client gets the
 /// random one. Root gets the last applied one, with which the operator logs in, and a random one only if that cannot
 /// lock the operator out.
 async fn interim_password(
