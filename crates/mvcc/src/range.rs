@@ -12,10 +12,12 @@
 //! Filtering and sorting use only the index, except for sorting by value. So only the records in the response are
 //! fetched.
 //!
-//! A large response does not have to be in memory all at once: see [`parts`].
+//! A large response does not have to be in memory all at once: see [`parts`]. The pages of a list do not each
+//! count the rest of the range: see [`bookmarks`].
 //!
 //! **Source**: etcd `server/etcdserver/txn/range.go`, `server/storage/mvcc/kvstore_txn.go`.
 
+mod bookmarks;
 mod parts;
 
 use std::cmp::Ordering;
@@ -34,6 +36,8 @@ use crate::kvs::{EncodedKvs, KvsBuilder};
 use crate::record::{self, RecordFields};
 use crate::store::{ReadError, State, Store};
 
+pub(crate) use bookmarks::Bookmarks;
+use bookmarks::Page;
 pub(crate) use parts::Unread;
 pub use parts::{Portion, UnreadRange};
 
@@ -163,10 +167,9 @@ impl RangeQuery {
     /// Returns the number of results to select from the index. One record more than the limit is selected, to find out
     /// whether the response must set `more`.
     fn take(&self) -> usize {
-        match self.has_index_order() && !self.has_filters() {
-            true => self.limit().saturating_add(1),
-            false => usize::MAX,
-        }
+        // With filters, etcd sorts all matching keys before it applies the limit, even for `SortOrder::None`.
+        let is_limited_first = self.sort_target == SortTarget::Key || !self.has_filters();
+        if self.has_index_order() && is_limited_first { self.limit().saturating_add(1) } else { usize::MAX }
     }
 
     /// Returns `true` if the query is certain to visit more than `keys` keys. This is a quick check that does not walk
@@ -210,9 +213,10 @@ struct Selection {
     taken: usize,
     /// The number of existing keys visited so far.
     count: usize,
-    /// The number of existing keys in the whole range, if the index could count them without visiting each key. The
-    /// index can only do that for a read at the current revision.
+    /// The number of existing keys in the whole range, once it is known without visiting each key. It comes from the
+    /// index for a read at the current revision, and from a bookmark otherwise.
     total: Option<usize>,
+    page: Option<Page>,
     /// The number of keys visited, including deleted keys. The read uses it to release the store's lock after a fixed
     /// number of keys.
     visited: usize,
@@ -437,7 +441,8 @@ pub(crate) fn range_in_txn(
 ///
 /// The response must include the number of keys in the whole range. For a read at the current revision, the index can
 /// compute that number directly, so the walk can stop at the limit. The number is computed in the first call, because
-/// writes between calls may make `at` an older revision.
+/// writes between calls may make `at` an older revision. At an older revision, the walk continues past the limit until
+/// it reaches a bookmark or the end of the range.
 fn select(
     state: &State,
     query: &RangeQuery,
@@ -454,9 +459,22 @@ fn select(
         selection.count = total;
         return None;
     }
+    if from.is_none() {
+        selection.page = Page::begin(state, query, at);
+    }
+
     let bound = selection.visited.saturating_add(chunk);
     let end = state.index.walk(&query.range, from, at, |key, found| {
         selection.visited += 1;
+        if selection.total.is_none()
+            && let Some(rest) = selection.page.as_ref().and_then(|page| page.count_from(key))
+        {
+            selection.total = Some(selection.count + rest);
+            if selection.taken == take {
+                return ControlFlow::Break(Some(key.successor()));
+            }
+        }
+
         if let Some(found) = found {
             selection.count += 1;
             if selection.taken < take {
@@ -475,17 +493,28 @@ fn select(
             false => ControlFlow::Continue(()),
         }
     });
-    let next = end.break_value().flatten()?;
-    if !ends_early {
-        selection.total = selection.total.or_else(|| state.count_now(&query.range, at));
-        if selection.taken == take
-            && let Some(total) = selection.total
-        {
-            selection.count = total;
-            return None;
-        }
+
+    let next = end.break_value().flatten();
+    if ends_early {
+        return next;
     }
-    Some(next)
+
+    if let Some(next) = next {
+        selection.total = selection.total.or_else(|| state.count_now(&query.range, at));
+        if selection.taken < take {
+            return Some(next);
+        }
+        if let Some(page) = &mut selection.page {
+            page.reach_limit(&next, selection.count);
+        }
+        let Some(total) = selection.total else { return Some(next) };
+        selection.count = total;
+    }
+
+    if let Some(page) = selection.page.take() {
+        page.finish(state, &query.range, selection.count);
+    }
+    None
 }
 
 /// Runs the whole selection without releasing the lock.

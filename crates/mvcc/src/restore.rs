@@ -122,7 +122,7 @@ pub(crate) fn restore(
     let resume_compaction = unfinished.then(|| CompactionJob::new(scheduled, compacted, false, 0));
     let compacted = if unfinished { scheduled } else { compacted };
     Ok((
-        State { index, current, compacted, epoch: 0, uncommitted: Vec::new() },
+        State { index, current, compacted, epoch: 0, uncommitted: Vec::new(), bookmarks: Default::default() },
         Restored { attachments, resume_compaction },
     ))
 }

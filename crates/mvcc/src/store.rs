@@ -16,7 +16,7 @@ use types::{BytesArena, KeyRange, LeaseId, LogPosition, Revision};
 use crate::compact::CompactionJob;
 use crate::hash::HashKv;
 use crate::index::{Found, Index};
-use crate::range::Unread;
+use crate::range::{Bookmarks, Unread};
 use crate::record::MalformedRecord;
 use crate::restore::{CallingThread, Threads, restore};
 
@@ -153,6 +153,8 @@ pub(crate) struct State {
     /// The keys that the open write transaction has created or deleted, in order. The number is 1 for a creation and -1
     /// for a deletion.
     pub(crate) uncommitted: Vec<(Bytes, i8)>,
+    /// The number of keys that each unfinished paginated list has left.
+    pub(crate) bookmarks: Bookmarks,
 }
 
 impl State {

@@ -61,7 +61,7 @@ impl<'a> Key<'a> {
         buffer.extend_from_slice(&self.rest[..self.rest.len().min(most - of_prefix)]);
     }
 
-    pub(super) fn is_less_than(self, other: &[u8]) -> bool {
+    pub(crate) fn is_less_than(self, other: &[u8]) -> bool {
         match other.strip_prefix(self.prefix) {
             Some(rest) => self.rest < rest,
             None => self.prefix < other,

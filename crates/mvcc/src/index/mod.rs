@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use types::{KeyRange, Revision};
 
 pub(crate) use entry::{Entry, Found, MAX_SUB, Stamp};
-use keys::Key;
+pub(crate) use keys::Key;
 use tree::{Keep, Tree};
 
 /// The smallest key that a client can address. The empty key may be in the index (see [`crate::record`]), but no range

@@ -23,8 +23,8 @@ use env::scheduler::YieldTimer;
 use parking_lot::Mutex;
 
 use super::{
-    CHUNK_KEYS, GROUP_RECORDS, MAX_RESTARTS, RangeQuery, RangeResult, RecordSource, Selection, SortTarget,
-    select, with_prefetch,
+    CHUNK_KEYS, GROUP_RECORDS, MAX_RESTARTS, Page, RangeQuery, RangeResult, RecordSource, Selection,
+    SortTarget, select, with_prefetch,
 };
 use crate::index::Stamp;
 use crate::kvs::{EncodedKvs, KvsBuilder, entry_len};
@@ -164,11 +164,14 @@ impl Store {
         let mut state = self.state.read();
         let at = state.resolve(query.revision)?;
         if let LockMode::Throughout { keys } = lock_mode {
-            // For a read at an older revision, computing `count` requires a walk over the whole range. That walk visits
-            // at least the keys that exist now, so give up early if there are more than `keys` of them.
+            // For a read at an older revision, computing `count` requires a walk to a bookmark or to the end of the
+            // range. That walk visits at least the keys that exist now, so give up early if there are too many of them.
             let is_counted = at < state.current && !query.without_total;
+            let before_bookmark =
+                Page::begin(&state, query, at).and_then(|page| page.before_bookmark(&query.range));
+            let counted = before_bookmark.as_ref().unwrap_or(&query.range);
             if query.visits_more_than(keys, &state, at)
-                || (is_counted && state.index.count_live(&query.range) > keys)
+                || (is_counted && state.index.count_live(counted) > keys)
             {
                 return Ok(None);
             }

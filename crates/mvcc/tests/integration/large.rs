@@ -7,7 +7,7 @@ use env::sim::SimDisk;
 use mvcc::{EncodedKvs, Portion, RangeQuery, ReadError, SortOrder, SortTarget, Store, UnreadRange};
 use types::{KeyRange, LeaseId};
 
-use crate::common::{everything, open, read_all};
+use crate::common::{everything, open, read_all, receive_snapshot};
 
 const KEYS: usize = 1300;
 
@@ -326,17 +326,6 @@ fn a_large_deletion_and_its_rollback() {
     assert!(steps >= 3);
     assert_eq!((job.deleted(), store.indexed_keys()), (2 * KEYS, 1));
     assert_eq!(read_all(&store, 4).len(), 1);
-}
-
-/// Writes the database of `sender` to a file on `disk`.
-fn receive_snapshot(disk: &SimDisk, sender: &Store) -> &'static std::path::Path {
-    let mut image = Vec::new();
-    std::io::Read::read_to_end(&mut sender.backend().snapshot().unwrap(), &mut image).unwrap();
-    let path = std::path::Path::new("received");
-    let file = env::Disk::open(disk, path, env::OpenMode::CreateNew(0o600)).unwrap();
-    file.write_at(&image, 0).unwrap();
-    file.sync_all().unwrap();
-    path
 }
 
 /// A follower installs a snapshot while it streams ranges that have more keys than are listed in advance.

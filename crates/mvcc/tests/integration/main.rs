@@ -5,6 +5,7 @@ mod concurrent;
 mod golden;
 mod large;
 mod model;
+mod pages;
 mod usage;
 mod watch_model;
 mod watch_scenarios;

@@ -23,6 +23,17 @@ pub fn open(disk: &SimDisk) -> (Store, Restored) {
     Store::open(open_backend(disk)).unwrap()
 }
 
+/// Writes the database of `sender` to a file on `disk`.
+pub fn receive_snapshot(disk: &SimDisk, sender: &Store) -> &'static Path {
+    let mut image = Vec::new();
+    std::io::Read::read_to_end(&mut sender.backend().snapshot().unwrap(), &mut image).unwrap();
+    let path = Path::new("received");
+    let file = env::Disk::open(disk, path, env::OpenMode::CreateNew(0o600)).unwrap();
+    file.write_at(&image, 0).unwrap();
+    file.sync_all().unwrap();
+    path
+}
+
 pub fn everything() -> KeyRange {
     KeyRange::from_wire("\0".into(), "\0".into())
 }
