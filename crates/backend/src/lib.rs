@@ -19,6 +19,7 @@
 
 pub mod ahead_of_wal;
 mod bucket;
+mod crc;
 mod defrag;
 mod error;
 mod integrity;
@@ -43,6 +44,7 @@ use parking_lot::Mutex;
 use types::LogPosition;
 
 pub use bucket::BucketId;
+pub use crc::BufferedCrc;
 pub use defrag::Defragmented;
 pub use error::Error;
 pub use integrity::DamagedRecords;
@@ -485,19 +487,20 @@ impl Backend {
     pub fn hash(&self) -> Result<u32, Error> {
         self.commit()?;
         let base = self.shared.view.load().base.clone();
-        let mut crc = 0;
+        let mut crc = BufferedCrc::default();
         for bucket in base.buckets() {
             let (name, bucket) = bucket?;
-            crc = crc32c::crc32c_append(crc, name);
+            crc.update(name);
             for item in bucket.iter() {
                 let (key, value) = item?;
                 let Some(value) = value.data() else { continue };
                 if name != BucketId::Meta.name() || !schema::UNHASHED_META_KEYS.contains(&key) {
-                    crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value);
+                    crc.update(key);
+                    crc.update(value);
                 }
             }
         }
-        Ok(crc)
+        Ok(crc.finish())
     }
 
     /// Replaces the database with the file `new_db`, by renaming it, fsyncing the directory and opening it. Buffered

@@ -187,6 +187,7 @@ impl<'tx> Cursor<'tx> {
                 let child = page.link(next)?;
                 if self.stack.len() + 1 == leaf_depth {
                     self.read_ahead(page, next);
+                    self.prefetch_leaf(page, next + 1);
                 } else {
                     self.read_branch_ahead(page, next + 1);
                 }
@@ -216,6 +217,17 @@ impl<'tx> Cursor<'tx> {
         let children = (read_ahead_end..end).map_while(|index| branch.link(index).ok());
         self.bucket.snapshot().will_need(children);
         self.read_ahead_end = (branch.id(), end);
+    }
+
+    /// Prefetches the leaf at `index` in `branch` into the CPU cache. The hardware prefetcher stops at the end of each
+    /// page, so a long scan would otherwise wait for memory whenever it enters a leaf.
+    fn prefetch_leaf(&self, branch: Page<'tx>, index: usize) {
+        if self.walked >= READ_AHEAD_AFTER_PAGES
+            && index < branch.count()
+            && let Ok(leaf) = branch.link(index)
+        {
+            self.bucket.snapshot().prefetch_whole(leaf.id);
+        }
     }
 
     /// Asks the kernel for the first children of the branch at `index` in `parent`, and for the branch after it. A scan

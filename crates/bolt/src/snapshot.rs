@@ -247,6 +247,14 @@ impl Snapshot {
         }
     }
 
+    /// Like [`Snapshot::prefetch`], for the whole page without its overflow pages.
+    pub(crate) fn prefetch_whole(&self, id: PageId) {
+        if (2..self.meta.high_water).contains(&id) {
+            let page = self.bytes(id as usize * self.page_size, self.page_size);
+            page.chunks(env::cpu_cache::MAX_PREFETCH_BYTES).for_each(env::cpu_cache::prefetch);
+        }
+    }
+
     /// Returns a branch or leaf page, after verifying its checksum unless that was done before.
     #[inline(always)]
     pub(crate) fn page(&self, link: Link) -> Result<Page<'_>, PageError> {

@@ -13,7 +13,7 @@
 /// The size of a CPU cache line.
 const CACHE_LINE_BYTES: usize = 64;
 /// At most this many bytes of a value are prefetched. The hardware prefetcher takes over for the rest.
-const MAX_PREFETCH_BYTES: usize = 2 << 10;
+pub const MAX_PREFETCH_BYTES: usize = 2 << 10;
 
 /// Prefetches the memory that `value` occupies. Pointers inside the value are not followed.
 #[inline]

@@ -13,6 +13,7 @@
 
 use std::ops::ControlFlow;
 
+use backend::BufferedCrc;
 use types::{RecordKey, Revision};
 
 use crate::record;
@@ -38,7 +39,7 @@ pub struct HashKv {
 /// Computes a hash incrementally, one record at a time.
 #[derive(Clone, Debug)]
 pub(crate) struct Hasher {
-    crc: u32,
+    crc: BufferedCrc,
     compact_revision: i64,
     revision: i64,
     /// Whether a compaction at `revision` would delete all records up to that revision.
@@ -47,7 +48,9 @@ pub(crate) struct Hasher {
 
 impl Hasher {
     pub(crate) fn new(compact_revision: i64, revision: i64) -> Self {
-        Self { crc: crc32c::crc32c(b"key"), compact_revision, revision, keep_is_empty: false }
+        let mut crc = BufferedCrc::default();
+        crc.update(b"key");
+        Self { crc, compact_revision, revision, keep_is_empty: false }
     }
 
     /// Returns whether the hash may have to skip this record because it is at or below the compacted revision. Such a
@@ -64,12 +67,13 @@ impl Hasher {
             || (self.depends_on_compaction(key) && !kept())
             || (key.tombstone && main == self.compact_revision);
         if !skipped {
-            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, &key.encode()), value);
+            self.crc.update(&key.encode());
+            self.crc.update(value);
         }
     }
 
     pub(crate) fn finish(&self) -> u32 {
-        self.crc
+        self.crc.finish()
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backend::{BucketId, schema};
+use backend::{BucketId, BufferedCrc, schema};
 use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
 use bolt::ReadTx;
 use cli::Invocation;
@@ -98,16 +98,18 @@ fn verify_checksum(disk: &dyn Disk, file: &std::path::Path) -> Result<(), Failur
 
 fn examine(tx: &ReadTx) -> Result<Status, Failure> {
     let mut found = Status { total_bytes: tx.size_bytes(), version: version(tx)?, ..Status::default() };
+    let mut crc = BufferedCrc::default();
     let mut live: HashSet<&[u8]> = HashSet::new();
     let mut progress = Progress::start("hashing", tx.size_bytes());
     for bucket in tx.buckets() {
         let (name, bucket) = bucket?;
         let is_key = name == BucketId::Key.name();
-        found.hash = crc32c::crc32c_append(found.hash, name);
+        crc.update(name);
         for item in bucket.iter() {
             let (key, value) = item?;
             let value = value.data().unwrap_or_default();
-            found.hash = crc32c::crc32c_append(crc32c::crc32c_append(found.hash, key), value);
+            crc.update(key);
+            crc.update(value);
             progress.advance((key.len() + value.len()) as u64);
             found.total_records += 1;
             if is_key {
@@ -120,6 +122,7 @@ fn examine(tx: &ReadTx) -> Result<Status, Failure> {
             }
         }
     }
+    found.hash = crc.finish();
     found.total_keys = live.len();
     Ok(found)
 }
