@@ -11,18 +11,15 @@
 //!
 //! **Source**: etcd `server/storage/mvcc/hash.go`.
 
-use std::ops::ControlFlow;
-
 use backend::BufferedCrc;
 use types::{RecordKey, Revision};
 
-use crate::record;
 use crate::store::{ReadError, Store};
 
 /// The number of compaction hashes that are cached.
 const CACHED_HASHES: usize = 10;
-/// The number of records looked up, or keys visited, per lock acquisition.
-const CHUNK: usize = 64;
+/// The number of keys visited per lock acquisition.
+const CHUNK_KEYS: usize = 256;
 
 /// A HashKV result and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,58 +90,57 @@ impl Store {
             state.resolve(revision)?;
         }
         let revision = if revision == 0 { current } else { revision };
+        if revision < compacted {
+            return Err(ReadError::Compacted);
+        }
         let view = self.backend.view();
         drop(state);
-        let is_invalidated = |state: &crate::store::State| state.epoch != epoch || state.compacted > revision;
 
         let mut hasher = Hasher::new(compacted, revision);
-        let mut next = Vec::new();
-        hasher.keep_is_empty = loop {
+        let mut kept = if compacted > 0 { self.find_kept(&mut hasher, epoch)? } else { Vec::new() };
+        kept.sort_unstable();
+        let mut kept = kept.into_iter().peekable();
+
+        for record in view.records(Revision::default(), Revision::new(revision, i64::MAX))? {
+            let (key, value) = record?;
+            hasher.feed(key, &value, || {
+                while kept.next_if(|kept| *kept < key.revision).is_some() {}
+                kept.peek() == Some(&key.revision)
+            });
+        }
+
+        Ok(HashKv {
+            hash: hasher.finish(),
+            compact_revision: compacted,
+            hash_revision: revision,
+            current_revision: current,
+        })
+    }
+
+    /// Returns the records at or below the compacted revision that a compaction at the hash revision would keep, and
+    /// sets [`Hasher::keep_is_empty`]. The result takes up to 16 bytes per key, but one walk over the index is much
+    /// cheaper than a search for the key of each record.
+    fn find_kept(&self, hasher: &mut Hasher, epoch: u64) -> Result<Vec<Revision>, ReadError> {
+        let mut kept = Vec::new();
+        hasher.keep_is_empty = true;
+
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            // Growing a large list must not delay writes.
+            kept.reserve(CHUNK_KEYS);
+
             let state = self.state.read();
-            if is_invalidated(&state) {
+            if state.epoch != epoch || state.compacted > hasher.revision {
                 return Err(ReadError::Compacted);
             }
-            match state.index.keeps_any_for_hash(&next, revision, CHUNK) {
-                ControlFlow::Break(found) => break !found,
-                ControlFlow::Continue(from) => next = from,
-            }
-        };
-        let mut records = view.records(Revision::default(), Revision::new(revision, i64::MAX))?;
-        loop {
-            let batch = records.by_ref().take(CHUNK).collect::<Result<Vec<_>, _>>()?;
-            if batch.is_empty() {
-                let hash = hasher.finish();
-                return Ok(HashKv {
-                    hash,
-                    compact_revision: compacted,
-                    hash_revision: revision,
-                    current_revision: current,
-                });
-            }
-            // Parse the records before taking the store's lock. Reading them may require disk I/O, and holding the lock
-            // during that I/O would block writers.
-            let to_check = batch.iter().take_while(|(key, _)| hasher.depends_on_compaction(*key));
-            let to_check = to_check
-                .map(|(key, value)| {
-                    let malformed = |source| ReadError::Malformed { revision: key.revision, source };
-                    Ok((key.revision, record::key_of(value).map_err(malformed)?))
-                })
-                .collect::<Result<Vec<_>, ReadError>>()?;
-            let mut kept = Vec::with_capacity(batch.len());
-            if !to_check.is_empty() {
-                let state = self.state.read();
-                if is_invalidated(&state) {
-                    return Err(ReadError::Compacted);
+            next = state.index.walk_kept_for_hash(&from, hasher.revision, CHUNK_KEYS, |record| {
+                hasher.keep_is_empty = false;
+                if record.main <= hasher.compact_revision {
+                    kept.push(record);
                 }
-                kept.extend(to_check.iter().map(|(record, key)| {
-                    state.index.entry(key).and_then(|entry| entry.kept_for_hash(revision)) == Some(*record)
-                }));
-            }
-            kept.resize(batch.len(), false);
-            for ((key, value), kept) in batch.iter().zip(kept) {
-                hasher.feed(*key, value, || kept);
-            }
+            });
         }
+        Ok(kept)
     }
 
     /// Returns the hashes of up to ten recent compactions, in ascending order of revision.

@@ -431,7 +431,7 @@ impl History {
     /// If the key was deleted exactly at revision `at`, the first tombstone of that revision is kept. Otherwise the
     /// newest record at or below `at` is kept if it is a put. All records above `at` are kept.
     ///
-    /// This uses binary search, because compaction and hashing call it once for each record of the key.
+    /// This uses binary search, because a compaction calls it once for each record of the key.
     fn keep(&self, at: i64) -> (usize, bool) {
         let after = self.stamps.partition_point(|stamp| stamp.main <= at);
         let exactly = self.stamps[..after].partition_point(|stamp| stamp.main < at);

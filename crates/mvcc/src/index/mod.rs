@@ -188,28 +188,25 @@ impl Index {
         }
     }
 
-    /// Checks whether a compaction at revision `at` would keep any put record at or below `at`. The answer decides
-    /// which records HashKV skips. One call examines up to `limit` keys, starting at `from`. Returns `Break` with the
-    /// answer, or `Continue` with the key at which to resume.
-    pub(crate) fn keeps_any_for_hash(
+    /// Visits the put records at or below `at` that a compaction at `at` would keep. They decide which records HashKV
+    /// skips. One call examines up to `limit` keys, starting at `from`. Returns the key at which to resume, or `None`
+    /// when the walk is complete.
+    pub(crate) fn walk_kept_for_hash(
         &self,
         from: &[u8],
         at: i64,
         limit: usize,
-    ) -> ControlFlow<bool, Vec<u8>> {
+        mut visit: impl FnMut(Revision),
+    ) -> Option<Vec<u8>> {
         let mut seen = 0;
         let end = self.tree.walk(from, None, |key, entry| {
-            seen += 1;
-            match entry.kept_for_hash(at) {
-                Some(_) => ControlFlow::Break(None),
-                None if seen == limit => ControlFlow::Break(Some(key.successor())),
-                None => ControlFlow::Continue(()),
+            if let Some(record) = entry.kept_for_hash(at) {
+                visit(record);
             }
+
+            seen += 1;
+            if seen == limit { ControlFlow::Break(key.successor()) } else { ControlFlow::Continue(()) }
         });
-        match end {
-            ControlFlow::Continue(()) => ControlFlow::Break(false),
-            ControlFlow::Break(None) => ControlFlow::Break(true),
-            ControlFlow::Break(Some(next)) => ControlFlow::Continue(next),
-        }
+        end.break_value()
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use backend::WriteSet;
 use env::sim::SimDisk;
 use mvcc::{EncodedKvs, Portion, RangeQuery, ReadError, SortOrder, SortTarget, Store, UnreadRange};
-use types::{KeyRange, LeaseId};
+use types::{KeyRange, LeaseId, Revision};
 
-use crate::common::{everything, open, read_all, receive_snapshot};
+use crate::common::{crc32c, everything, open, read_all, receive_snapshot};
 
 const KEYS: usize = 1300;
 
@@ -198,6 +198,36 @@ fn a_hot_key_is_compacted_and_hashed() {
     while !store.compaction_step(&mut job).unwrap().finished {}
     assert_eq!(job.deleted() as i64, REVISIONS / 2 - 1);
     assert_eq!(store.hash_kv(0).unwrap(), begun);
+}
+
+/// The keys are written in another order than the index has them, and some are superseded after the compaction.
+#[test]
+fn the_hash_skips_superseded_records_among_many_keys() {
+    let (store, _) = open(&SimDisk::new());
+    for step in [1, 3, 5] {
+        let mut txn = store.write();
+        for number in (0..KEYS).rev().step_by(step) {
+            txn.put(key(number).into(), "value".into(), LeaseId(0)).unwrap();
+        }
+        txn.commit(WriteSet::default());
+    }
+    let mut job = store.compact(3).unwrap().job;
+
+    let current = read_all(&store, 0);
+    let mut hashed = b"key".to_vec();
+    let view = store.backend().view();
+    for record in view.records(Revision::default(), Revision::new(4, i64::MAX)).unwrap() {
+        let (id, value) = record.unwrap();
+        if current[mvcc::record::parse(&value).unwrap().key].mod_revision == id.revision.main {
+            hashed.extend_from_slice(&id.encode());
+            hashed.extend_from_slice(&value);
+        }
+    }
+
+    assert_eq!(store.hash_kv(0).unwrap().hash, crc32c(&hashed));
+    while !store.compaction_step(&mut job).unwrap().finished {}
+    store.backend().commit().unwrap();
+    assert_eq!(store.hash_kv(0).unwrap().hash, crc32c(&hashed));
 }
 
 /// A query is small if it visits few keys. It visits its results and one more key to detect `more`. At the current

@@ -9,7 +9,7 @@ use mvcc::{CompactionJob, EventKind, RangeQuery, ReadError, Restored, SortOrder,
 use proptest::prelude::*;
 use types::{KeyRange, LeaseId, LogPosition, RecordKey, Revision};
 
-use crate::common::{Value, everything, open, read_all};
+use crate::common::{Value, crc32c, everything, open, read_all};
 
 /// One record. A value of `None` is a tombstone.
 #[derive(Clone, Debug)]
@@ -103,13 +103,6 @@ impl Model {
         }
         Some(crc32c(&fed))
     }
-}
-
-/// A bitwise CRC-32C, which shares no code with the crate that the store uses.
-fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0u32, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
-    })
 }
 
 #[derive(Clone, Debug)]

@@ -34,6 +34,13 @@ pub fn receive_snapshot(disk: &SimDisk, sender: &Store) -> &'static Path {
     path
 }
 
+/// A bitwise CRC-32C, which shares no code with the crate that the store uses.
+pub fn crc32c(bytes: &[u8]) -> u32 {
+    !bytes.iter().fold(!0u32, |crc, byte| {
+        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
+    })
+}
+
 pub fn everything() -> KeyRange {
     KeyRange::from_wire("\0".into(), "\0".into())
 }
