@@ -5,8 +5,8 @@
 //! Page moves are added to regular commits, so they cost no extra fsync. Only an idle member commits just to move
 //! pages. Moves can delay clients: a put waits for the WAL's fsync, and if the WAL is on the same disk, that fsync
 //! waits for the moved pages to be written. A commit therefore moves only a few pages, and fewer if the disk is slow or
-//! busy. Pages are also moved at most ten times per second, even during a compaction, which commits a hundred times per
-//! second.
+//! busy. Pages are also moved at most ten times per second, even during a compaction, which can commit far more
+//! often.
 //!
 //! A plain copy (`cp`, `tar`) of an idle member's file must be valid, as it is with etcd. Pages are therefore not
 //! moved, and the file is not truncated, while another process has it open. A commit that is already running when the

@@ -334,7 +334,8 @@ pub struct Config {
     pub compact_hash_check_time: GoDuration,
     /// The number of revisions deleted per compaction step. 0 means 1,000.
     pub compaction_batch_limit: i64,
-    /// The pause between two compaction steps. 0 means 10 ms.
+    /// The pause between two compaction steps. 0 lets the member choose it, or means 10 ms if
+    /// `compaction_batch_limit` is set.
     pub compaction_sleep_interval: GoDuration,
     /// The interval between watch progress notifications. 0 means 10 minutes.
     pub watch_progress_notify_interval: GoDuration,

@@ -506,7 +506,7 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Features, "corrupt-check-time", File::Same, Slot::Duration(at!(corrupt_check_time)), None, "Interval between corruption checks, which compare the data of all members; 0 disables them."),
     row(Section::Features, "compact-hash-check-time", File::Same, Slot::Duration(at!(compact_hash_check_time)), None, "Interval at which the leader compares the compaction hashes of the members."),
     row(Section::Features, "compaction-batch-limit", File::Same, Slot::Int(at!(compaction_batch_limit)), None, "Number of revisions deleted in one step of a compaction; 0 means 1000."),
-    row(Section::Features, "compaction-sleep-interval", File::Same, Slot::Duration(at!(compaction_sleep_interval)), None, "Pause between two steps of a compaction; 0 means 10ms, or less in a compaction that takes over 10s."),
+    row(Section::Features, "compaction-sleep-interval", File::Same, Slot::Duration(at!(compaction_sleep_interval)), None, "Pause between two steps of a compaction; 0 means in proportion to the work of each step, or 10ms if --compaction-batch-limit is set."),
     row(Section::Features, "peer-skip-client-san-verification", File::At("peer-transport-security.skip-client-san-verification"), Slot::Bool(at!(peer_tls.skip_client_san_verification)), None, "Do not check the source address of a peer against the SANs of its certificate."),
     row(Section::Features, "watch-progress-notify-interval", File::Same, Slot::Duration(at!(watch_progress_notify_interval)), None, "Interval between progress notifications to idle watchers; 0 means 10m."),
     row(Section::Features, "downgrade-check-time", File::Same, Slot::Duration(at!(downgrade_check_time)), None, "Interval between checks of the downgrade status."),

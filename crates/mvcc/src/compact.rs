@@ -9,7 +9,7 @@
 //! 3. In the last step, write `finishedCompactRev` and cache the hash.
 //!
 //! There is no separate set of records to keep: a record stays if and only if the pruned index contains it. The caller
-//! commits the backend after each step, so that few deletions are pending at a time. It runs jobs one at a time, in the
+//! commits the backend between steps, so that few deletions are pending at a time. It runs jobs one at a time, in the
 //! order in which they were created.
 //!
 //! A damaged leaf is deleted unread if the index needs none of its records. Otherwise the job fails there. It must not
@@ -67,7 +67,7 @@ pub struct CompactionJob {
     next: RecordKey,
     hasher: Hasher,
     deleted: usize,
-    deleted_bytes: usize,
+    rewritten_bytes: usize,
     blocking_keys: Vec<Vec<u8>>,
 }
 
@@ -100,7 +100,7 @@ impl CompactionJob {
             next: RecordKey::put(Revision::default()),
             hasher: Hasher::new(previous, revision),
             deleted: 0,
-            deleted_bytes: 0,
+            rewritten_bytes: 0,
             blocking_keys: Vec::new(),
         }
     }
@@ -120,9 +120,10 @@ impl CompactionJob {
         self.deleted
     }
 
-    /// Returns the size of the records deleted so far.
-    pub fn deleted_bytes(&self) -> usize {
-        self.deleted_bytes
+    /// Estimates how much the commits of all deletions so far have to write. That is the size of the records that stay
+    /// near a deleted one, because a page is rewritten unless all of its records are deleted.
+    pub fn rewritten_bytes(&self) -> usize {
+        self.rewritten_bytes
     }
 
     /// Returns the keys that still need the damaged leaf at which the job has failed.
@@ -198,19 +199,25 @@ impl Store {
             if state.epoch != job.epoch {
                 return Ok(Step { finished: true, deleted: 0, commit: false });
             }
+            let deleted_before = set.record_deletes.len();
+            let mut remaining_bytes = 0;
             let mut are_kept = [false; LOOKUPS_PER_LOCK];
             for ((key, value), is_kept) in batch.iter().zip(&mut are_kept) {
                 let malformed = |source| ReadError::Malformed { revision: key.revision, source };
                 let entry = state.index.entry(record::key_of(value).map_err(malformed)?);
                 let kept = entry.and_then(|entry| entry.kept_by_compaction(job.revision));
                 *is_kept = kept.is_some_and(|kept| kept.revision() == key.revision);
-                if !entry.is_some_and(|entry| entry.contains(key.revision)) {
+                if entry.is_some_and(|entry| entry.contains(key.revision)) {
+                    remaining_bytes += value.len();
+                } else {
                     set.record_deletes.push(*key);
-                    job.deleted_bytes += value.len();
                 }
                 job.next = RecordKey::put(Revision::new(key.revision.main, key.revision.sub + 1));
             }
             drop(state);
+            if set.record_deletes.len() > deleted_before {
+                job.rewritten_bytes += remaining_bytes;
+            }
 
             // Hashing reads all of each value, possibly from the disk. Writes must not wait for that.
             for ((key, value), is_kept) in batch.iter().zip(are_kept) {
@@ -322,6 +329,25 @@ mod tests {
         let mut job = store.compact(101).unwrap().job;
         let steps = [(); 3].map(|()| store.compaction_step(&mut job).unwrap());
         assert_eq!(steps.map(|step| (step.deleted, step.finished)), [(0, false), (64, false), (35, true)]);
-        assert_eq!(job.deleted_bytes() / 150_000, 99);
+    }
+
+    #[test]
+    fn only_the_neighbours_of_deleted_records_count_as_rewritten() {
+        // Each case overwrites every `stride`th of the first `count` keys.
+        for (count, stride, rewritten) in [(0, 1, 0), (64, 1, 0), (1, 1, 31), (128, 2, 64)] {
+            let backend = Backend::open(Arc::new(SimDisk::new()), "db".as_ref(), backend::Options::default());
+            let store = Store::open(backend.unwrap()).unwrap().0;
+            let mut revision = 1;
+            for key in (0..128).chain((0..count).step_by(stride)) {
+                let mut txn = store.write();
+                txn.put(format!("{key:03}").into(), vec![7; 10_000].into(), LeaseId(0)).unwrap();
+                txn.commit(WriteSet::default());
+                revision += 1;
+            }
+
+            let mut job = store.compact(revision).unwrap().job;
+            while !store.compaction_step(&mut job).unwrap().finished {}
+            assert_eq!(job.rewritten_bytes() / 10_000, rewritten, "{count} keys");
+        }
     }
 }

@@ -54,9 +54,8 @@ pub struct Options {
     pub backend_batch_interval: Duration,
     /// The commit interval that applies while little is written.
     pub small_batch_interval: Duration,
-    /// Pause between two compaction batches.
-    /// With zero, the member chooses it.
-    pub compaction_pause: Duration,
+    /// The pause between two compaction steps, or `None` if the member chooses it.
+    pub compaction_pause: Option<Duration>,
     /// Requests that take longer than this to apply or read are logged.
     pub slow_apply: Duration,
     /// The number of applied entries between two Raft snapshots.

@@ -47,8 +47,15 @@ const PAUSE_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 /// such a read has not reached yet, the read must list those records in memory, at 16 bytes each. If more than this
 /// many records are affected, the compaction first waits for the reads to advance.
 const MAX_LISTED_RECORDS: usize = 4 << 20;
-/// A compaction waits for a commit after it has deleted this much.
-const MAX_UNCOMMITTED_DELETED_BYTES: usize = 2 << 20;
+/// A compaction commits its deletions once they rewrite this much. A commit after each step would cost more fsyncs, and
+/// a larger commit would keep the disk from the WAL for longer.
+const MAX_UNCOMMITTED_REWRITE_BYTES: usize = 1 << 20;
+/// The longest pause for the scan of a compaction, so that it can use most of a slow disk's read throughput.
+const MAX_SCAN_PAUSE: Duration = Duration::from_millis(10);
+/// A compaction pauses for this many times as long as its commit has written, to leave the disk to the WAL.
+const WRITE_PAUSE_FACTOR: u32 = 3;
+/// The longest pause for a commit. A commit that took longer has met a stall, which says nothing about its cost.
+const MAX_WRITE_PAUSE: Duration = Duration::from_millis(500);
 /// The longest time that a compaction waits for long-running reads.
 const LONG_READ_TIMEOUT: Duration = Duration::from_secs(60);
 const LONG_READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -170,15 +177,16 @@ impl BackendSignal {
     }
 
     /// Commits the deletions of a compaction on the calling thread, which slows the compaction down. Without that,
-    /// uncommitted deletions would pile up until the apply thread had to wait for them.
-    fn commit_deletions(&self, metrics: &Metrics) {
+    /// uncommitted deletions would pile up until the apply thread had to wait for them. Returns the time spent writing
+    /// and fsyncing.
+    fn commit_deletions(&self, metrics: &Metrics) -> Duration {
         let start = Instant::now();
         // Ignore a failed commit here. The backend thread gets the same error and reports it.
-        if let Ok(stats) = self.backend.commit()
-            && stats.committed
-        {
+        let stats = self.backend.commit().unwrap_or_default();
+        if stats.committed {
             metrics.backend_commit(start.elapsed(), &stats.bolt);
         }
+        stats.bolt.write
     }
 
     /// Asks for a commit without waiting for it.
@@ -310,8 +318,9 @@ pub struct CompactionThread {
     pub backend: BackendSignal,
     /// The queue of compactions.
     pub work: Receiver<CompactionWork>,
-    /// Pause between two batches. With zero, the thread chooses it.
-    pub pause: Duration,
+    /// With a fixed pause, each step is followed by a commit and that pause, as in etcd. Without one, steps share their
+    /// commits, and each pause is in proportion to the work before it.
+    pub fixed_pause: Option<Duration>,
     /// Closing this channel stops the thread. An interrupted compaction resumes at the next start.
     pub ending: crossbeam_channel::Receiver<()>,
     /// Publishes the revision of the last finished compaction.
@@ -368,35 +377,13 @@ impl CompactionThread {
 
         let mut in_index = Duration::ZERO;
         let mut pacer = env::pacing::Pacer::default();
-        let begun = Instant::now();
         let mut committed_bytes = 0;
         loop {
             pacer.pause();
             let start = Instant::now();
             let had_index = !job.is_index_done();
-            match self.store.compaction_step(job) {
-                Ok(step) => {
-                    if had_index {
-                        in_index += start.elapsed();
-                        if job.is_index_done() {
-                            self.common.metrics.index_compaction_pause.observe_whole_millis(in_index);
-                        }
-                    } else {
-                        self.common.metrics.compaction_step(start.elapsed());
-                    }
-
-                    let has_many = self.backend.backend.pending() >= self.backend.batch_limit
-                        || job.deleted_bytes() - committed_bytes >= MAX_UNCOMMITTED_DELETED_BYTES;
-                    if step.commit && has_many {
-                        self.backend.commit_deletions(&self.common.metrics);
-                        committed_bytes = job.deleted_bytes();
-                    } else if step.commit {
-                        self.backend.commit_now();
-                    }
-                    if step.finished {
-                        return Ending::Finished;
-                    }
-                }
+            let step = match self.store.compaction_step(job) {
+                Ok(step) => step,
                 // Only old revisions are affected, so the member can keep serving. The compaction stays unfinished.
                 Err(mvcc::ReadError::Backend(error)) if error.damaged_page().is_some() => {
                     self.abandon(job, &error);
@@ -406,8 +393,32 @@ impl CompactionThread {
                     self.common.fatal.stop(format!("compaction to revision {}: {error}", job.revision()));
                     return Ending::Stop;
                 }
+            };
+
+            let scanning = start.elapsed();
+            if had_index {
+                in_index += scanning;
+                if job.is_index_done() {
+                    self.common.metrics.index_compaction_pause.observe_whole_millis(in_index);
+                }
+            } else {
+                self.common.metrics.compaction_step(scanning);
             }
-            if !self.sleep(compaction_pause(self.pause, begun.elapsed(), start.elapsed())) {
+
+            let has_many = self.backend.backend.pending() >= self.backend.batch_limit
+                || job.rewritten_bytes() - committed_bytes >= MAX_UNCOMMITTED_REWRITE_BYTES;
+            let mut writing = Duration::ZERO;
+            if step.commit && has_many {
+                writing = self.backend.commit_deletions(&self.common.metrics);
+                committed_bytes = job.rewritten_bytes();
+            } else if step.commit && (step.finished || self.fixed_pause.is_some()) {
+                self.backend.commit_now();
+            }
+
+            if step.finished {
+                return Ending::Finished;
+            }
+            if !self.sleep(self.fixed_pause.unwrap_or_else(|| proportional_pause(scanning, writing))) {
                 return Ending::Stop;
             }
         }
@@ -433,17 +444,9 @@ impl CompactionThread {
     }
 }
 
-/// Returns the pause after a step of a compaction. With etcd's fixed pause, a compaction of ten million records would
-/// sleep for 100 s. So a long compaction pauses for a quarter of its last step's time, unless the user has set the pause.
-fn compaction_pause(configured: Duration, running_for: Duration, step: Duration) -> Duration {
-    const DEFAULT: Duration = Duration::from_millis(10);
-    const LONG_COMPACTION: Duration = Duration::from_secs(10);
-
-    match configured {
-        Duration::ZERO if running_for > LONG_COMPACTION => (step / 4).min(DEFAULT),
-        Duration::ZERO => DEFAULT,
-        _ => configured,
-    }
+/// Returns the pause after a step of a compaction, given the times that its scan and its commit's writes have taken.
+fn proportional_pause(scanning: Duration, writing: Duration) -> Duration {
+    scanning.min(MAX_SCAN_PAUSE) + (writing * WRITE_PAUSE_FACTOR).min(MAX_WRITE_PAUSE)
 }
 
 /// Skips `job` in favour of later compactions in the queue, and returns the job to run. A later compaction deletes
@@ -529,10 +532,10 @@ mod tests {
     }
 
     #[test]
-    fn a_long_compaction_shortens_only_the_default_pause() {
-        for case in [[0, 5000, 1, 10], [0, 20_000, 4, 1], [0, 20_000, 50, 10], [10, 20_000, 1, 10]] {
-            let [configured, running_for, step, pause] = case.map(Duration::from_millis);
-            assert_eq!(compaction_pause(configured, running_for, step), pause);
+    fn a_compaction_pauses_in_proportion_to_its_work_up_to_a_limit() {
+        for case in [[0, 0, 0], [1, 0, 1], [1, 4, 13], [50, 0, 10], [1, 60_000, 501]] {
+            let [scanning, writing, pause] = case.map(Duration::from_millis);
+            assert_eq!(proportional_pause(scanning, writing), pause);
         }
     }
 

@@ -104,10 +104,7 @@ impl Options {
                 0 => SMALL_BATCH_INTERVAL,
                 _ => config.batch_interval(),
             },
-            compaction_pause: match config.compaction_sleep_interval.as_nanos() {
-                0 => Duration::ZERO,
-                _ => config.compaction_pause(),
-            },
+            compaction_pause: fixed_compaction_pause(config),
             slow_apply: config.warning_apply_duration.to_std(),
             snapshot_count: config.snapshot_count(),
             max_wals: usize::try_from(config.max_wals).unwrap_or_default(),
@@ -208,6 +205,13 @@ fn interval(period: GoDuration) -> Option<Duration> {
     (period.as_nanos() > 0).then(|| period.to_std())
 }
 
+/// Returns the pause between compaction steps, if the user has set it or their size. A size alone comes with etcd's
+/// pause, because small steps are a way to slow a compaction down.
+fn fixed_compaction_pause(config: &Config) -> Option<Duration> {
+    let is_set = config.compaction_sleep_interval.as_nanos() != 0 || config.compaction_batch_limit > 0;
+    is_set.then(|| config.compaction_pause())
+}
+
 /// Returns the history that automatic compaction keeps, or `None` if it is disabled.
 fn retention(config: &Config) -> Result<Option<Retention>, RunError> {
     let kept = config.compaction_retention().map_err(RunError::Fatal)?;
@@ -244,6 +248,20 @@ mod tests {
             let config =
                 Config { memory_limit: limit.to_owned(), max_unsynced_bytes: flag, ..Config::default() };
             assert_eq!(max_unsynced_bytes(&config, Limit::of(&config).shares()), expected, "{limit}");
+        }
+    }
+
+    #[test]
+    fn either_compaction_flag_fixes_the_pause() {
+        for (limit, interval_millis, pause_millis) in
+            [(0, 0, None), (100, 0, Some(10)), (0, 3, Some(3)), (100, 3, Some(3))]
+        {
+            let config = Config {
+                compaction_batch_limit: limit,
+                compaction_sleep_interval: GoDuration::from_nanos(interval_millis * 1_000_000),
+                ..Config::default()
+            };
+            assert_eq!(fixed_compaction_pause(&config), pause_millis.map(Duration::from_millis));
         }
     }
 

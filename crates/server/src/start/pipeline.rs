@@ -113,7 +113,7 @@ pub(super) fn compaction_thread(
         store: parts.store.clone(),
         backend: backend.clone(),
         work,
-        pause: options.compaction_pause,
+        fixed_pause: options.compaction_pause,
         ending: ending.clone(),
         finished,
         common: common.clone(),
