@@ -14,12 +14,12 @@ use crate::record::Record;
 /// The longest TTL that can be granted.
 pub const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 
-/// The maximum number of expired leases revoked per round. A round runs every 500 ms.
+/// The maximum number of expired leases revoked per round. etcd starts a round every 500 ms.
 pub const REVOKES_PER_ROUND: usize = 500;
 
 /// A new leader postpones the expiry times of leases so that at most this many expire in any one second. The value is
-/// three quarters of the maximum rate at which expired leases are revoked (1000 per second), so that revocation can
-/// keep up.
+/// three quarters of etcd's maximum rate of revoking expired leases (1000 per second). retcd members can revoke faster,
+/// but the spreading also gives clients time to return and renew.
 pub const EXPIRIES_PER_SECOND: usize = 750;
 
 /// A new leader spreads out the expiry times of leases only if there are at least this many leases.
@@ -421,7 +421,7 @@ impl Lessor {
     }
 
     /// Returns up to `limit` expired leases, earliest first. A lease is returned again after each retry interval until
-    /// it is revoked. Call this every 500 ms with [`REVOKES_PER_ROUND`].
+    /// it is revoked. Call this at least every 500 ms with [`REVOKES_PER_ROUND`].
     pub fn expired(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
         debug_assert!(self.primary || self.expiries.first().is_none(), "a lease timer runs on a follower");
         debug_assert!(!self.primary || self.expiries.len() >= self.leases.len(), "a lease has no timer");

@@ -1,10 +1,12 @@
 //! The order and the pace in which a leader proposes lease checkpoints and the revocations of expired leases.
 //!
-//! The leases that one tick finds are a round. As in etcd, the rounds take turns, so a lock does not wait for all leases
-//! that expired before it.
+//! The leases that are found together are a round. As in etcd, the rounds take turns, so a lock does not wait for all
+//! leases that expired before it. Each lease has its own Raft entry, and the entries of a batch are proposed together.
+//! The [`Pace`] decides how large a batch is, and when the next batch and the next round begin.
 //!
 //! Invariants:
-//! - Every tick extends the leases by the time in which they could not be renewed, whatever is in progress.
+//! - Every tick extends the leases by the time in which they could not be renewed, whatever is in progress. So does the
+//!   start of a round between two ticks.
 //! - Only one checkpoint is proposed at a time, and no revocation waits for it.
 //! - A lease is queued at most once, and only for the term in which it expired.
 
@@ -19,8 +21,12 @@ use super::host::Host;
 use super::{CHECKPOINTS_PER_REQUEST, Decided};
 use crate::{Bug, RuleBug};
 
-/// The maximum number of concurrent revocations.
+/// The maximum number of batches that are proposed and not yet applied. It slows expiry down if the cluster is slow.
 const MAX_IN_FLIGHT: usize = 16;
+/// A batch ends once it deletes this many leases and keys, because other writes wait while it is applied.
+const BATCH_DELETIONS: usize = 128;
+/// The pause after a batch, which leaves most of the apply thread's time and of the disk's fsyncs to other writes.
+const BATCH_PAUSE: Duration = Duration::from_millis(3);
 /// etcd commits its database for each revocation, which takes this many fsyncs.
 const FSYNCS_PER_REVOCATION: u32 = 2;
 /// A timer cannot measure less, and etcd expires at most 1,000 leases per second anyway.
@@ -33,11 +39,40 @@ pub struct Checkpoint {
     pub request: pb::InternalRaftRequest,
 }
 
+/// How fast expired leases are revoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// All members run retcd. A batch has many leases, and the next round starts as soon as a full one has ended.
+    Retcd,
+    /// A member may run etcd. A batch is one lease, and only a tick starts a round.
+    Etcd {
+        /// While a quorum needs an etcd member, the duration of an fsync of this member's database, and otherwise zero.
+        /// Expiry takes as long as etcd would on that disk.
+        database_fsync: Duration,
+    },
+}
+
+impl Pace {
+    fn batch_deletions(self) -> usize {
+        match self {
+            Self::Retcd => BATCH_DELETIONS,
+            Self::Etcd { .. } => 1,
+        }
+    }
+
+    fn pause(self) -> Duration {
+        match self {
+            Self::Retcd => BATCH_PAUSE,
+            Self::Etcd { database_fsync } => FSYNCS_PER_REVOCATION * database_fsync,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Propose a [`super::revocation`] as the leader of `term`. Call [`Expiry::revocation_ended`] when it is applied or
-    /// has failed. A lease that still exists is found again later.
-    Revoke { term: u64, lease: LeaseId },
+    /// Propose a [`super::revocation`] of each lease as the leader of `term`. Call [`Expiry::batch_ended`] when they are
+    /// applied or have failed. A lease that still exists is found again later.
+    Revoke { term: u64, leases: Vec<LeaseId> },
     /// Ask again after this time.
     Pause(Duration),
     /// Ask again after the next tick, or when a proposal has ended.
@@ -51,6 +86,8 @@ pub struct Expiry {
     rounds: VecDeque<VecDeque<LeaseId>>,
     /// The IDs in `rounds`. A round can outlast the interval after which the lessor reports a lease again.
     queued: BTreeSet<i64>,
+    /// Whether the last round was full, so that the lessor may have more expired leases.
+    has_more: bool,
     in_flight: usize,
     paused_until: Duration,
     planted: Injected<Bug>,
@@ -62,6 +99,7 @@ impl Default for Expiry {
             term: 0,
             rounds: VecDeque::new(),
             queued: BTreeSet::new(),
+            has_more: false,
             in_flight: 0,
             paused_until: Duration::ZERO,
             planted: Injected::NONE,
@@ -76,13 +114,19 @@ impl Expiry {
 
     /// Looks for expired leases and due checkpoints. Call this every [`super::INTERVAL`].
     pub fn tick(&mut self, host: &impl Host) -> Option<Checkpoint> {
+        self.start_round(host, CHECKPOINTS_PER_REQUEST)
+    }
+
+    /// Queues the next expired leases, and returns up to `max_checkpoints` due checkpoints.
+    fn start_round(&mut self, host: &impl Host, max_checkpoints: usize) -> Option<Checkpoint> {
+        self.has_more = false;
         let state = host.lease_state();
         let now = expiry_time(host);
         let mut lessor = host.shared().lessor.lock();
         lessor.postpone(state.take_pause());
 
         let mut checkpointing = state.checkpointing();
-        let max_checkpoints = if checkpointing.is_empty() { CHECKPOINTS_PER_REQUEST } else { 0 };
+        let max_checkpoints = if checkpointing.is_empty() { max_checkpoints } else { 0 };
         let Decided { term, over, checkpoint } =
             super::decide_up_to(max_checkpoints, &mut lessor, host.status(), now)?;
         let checkpoint = checkpoint.filter(|_| host.leads_in(term));
@@ -94,20 +138,23 @@ impl Expiry {
         if std::mem::replace(&mut self.term, term) != term {
             self.clear();
         }
+        self.has_more = over.len() == lease::REVOKES_PER_ROUND;
         let round: VecDeque<_> = over.into_iter().filter(|lease| self.queued.insert(lease.0)).collect();
         self.push(round);
 
         checkpoint.map(|request| Checkpoint { term, request })
     }
 
-    /// Returns what to do next. While a quorum needs an etcd member, `database_fsync` is the duration of an fsync of this
-    /// member's database. Expiry then takes as long as etcd would on that disk.
-    pub fn step(&mut self, host: &impl Host, database_fsync: Option<Duration>) -> Step {
+    /// Returns what to do next.
+    pub fn step(&mut self, host: &impl Host, pace: Pace) -> Step {
         // Raft would drop these proposals silently, and each would stay in flight until its timeout.
         if !host.leads_in(self.term) && !self.planted.is(Bug::DeposedLeaderEndsLeases) {
             self.clear();
         }
 
+        if pace == Pace::Retcd && self.has_more && self.rounds.is_empty() {
+            self.start_round(host, 0);
+        }
         if self.rounds.is_empty() || self.in_flight == MAX_IN_FLIGHT {
             return Step::Idle;
         }
@@ -117,17 +164,17 @@ impl Expiry {
             return Step::Pause(self.paused_until - now);
         }
 
-        // Meanwhile, a client may have revoked a lease, and even granted its ID again.
-        let Some(lease) = std::iter::from_fn(|| self.pop()).find(|lease| is_expired(host, *lease)) else {
+        let leases = self.take_batch(host, pace.batch_deletions());
+        if leases.is_empty() {
             return Step::Idle;
-        };
+        }
 
-        let pause = FSYNCS_PER_REVOCATION * database_fsync.unwrap_or_default();
+        let pause = pace.pause();
         if pause >= MIN_PAUSE {
             self.paused_until = now + pause.min(host.settings().election_timeout);
         }
         self.in_flight += 1;
-        Step::Revoke { term: self.term, lease }
+        Step::Revoke { term: self.term, leases }
     }
 
     pub fn checkpoint_ended(&mut self, host: &impl Host) {
@@ -135,9 +182,25 @@ impl Expiry {
         debug_assert!(!leases.is_empty(), "no checkpoint was proposed");
     }
 
-    pub fn revocation_ended(&mut self) {
+    pub fn batch_ended(&mut self) {
         debug_assert!(self.in_flight > 0, "no revocation was proposed");
         self.in_flight -= 1;
+    }
+
+    /// Takes leases from the queue until they and their keys amount to `wanted_deletions`.
+    fn take_batch(&mut self, host: &impl Host, wanted_deletions: usize) -> Vec<LeaseId> {
+        let mut leases = Vec::new();
+        let mut deletions = 0;
+        while deletions < wanted_deletions
+            && let Some(lease) = self.pop()
+        {
+            // Meanwhile, a client may have revoked a lease, and even granted its ID again.
+            if let Some(keys) = key_count_if_expired(host, lease) {
+                leases.push(lease);
+                deletions += 1 + keys;
+            }
+        }
+        leases
     }
 
     fn push(&mut self, round: VecDeque<LeaseId>) {
@@ -157,6 +220,7 @@ impl Expiry {
     fn clear(&mut self) {
         self.rounds.clear();
         self.queued.clear();
+        self.has_more = false;
     }
 }
 
@@ -165,11 +229,12 @@ fn expiry_time(host: &impl Host) -> Duration {
     host.lease_time() + Duration::from_millis(if is_early { 1500 } else { 0 })
 }
 
-fn is_expired(host: &impl Host, lease: LeaseId) -> bool {
+fn key_count_if_expired(host: &impl Host, lease: LeaseId) -> Option<usize> {
     // The remaining TTL is rounded towards zero, so it turns negative exactly one second after the expiry.
     let later = expiry_time(host) + Duration::from_secs(1);
-    let times = host.shared().lessor.lock().time_to_live(lease, later);
-    times.and_then(|times| times.remaining_seconds).is_some_and(i64::is_negative)
+    let lessor = host.shared().lessor.lock();
+    let remaining_seconds = lessor.time_to_live(lease, later)?.remaining_seconds?;
+    lessor.key_count(lease).filter(|_| remaining_seconds < 0)
 }
 
 #[cfg(test)]
@@ -181,8 +246,12 @@ mod tests {
     const MILLISECOND: Duration = Duration::from_millis(1);
     const LOCK: i64 = 9999;
 
-    /// Runs expiry until `end`, and returns each revoked lease with its time.
     fn run(expiry: &mut Expiry, host: &mut TestHost, fsync: Duration, end: Duration) -> Vec<(i64, Duration)> {
+        run_at(Pace::Etcd { database_fsync: fsync }, expiry, host, end)
+    }
+
+    /// Runs expiry until `end`, and returns each revoked lease with its time.
+    fn run_at(pace: Pace, expiry: &mut Expiry, host: &mut TestHost, end: Duration) -> Vec<(i64, Duration)> {
         let mut revoked = Vec::new();
         while host.now < end {
             host.now += MILLISECOND;
@@ -190,10 +259,12 @@ mod tests {
                 expiry.tick(host);
             }
 
-            while let Step::Revoke { lease, .. } = expiry.step(host, Some(fsync)) {
-                host.shared().lessor.lock().revoke(lease).unwrap();
-                expiry.revocation_ended();
-                revoked.push((lease.0, host.now));
+            while let Step::Revoke { leases, .. } = expiry.step(host, pace) {
+                for lease in leases {
+                    host.shared().lessor.lock().revoke(lease).unwrap();
+                    revoked.push((lease.0, host.now));
+                }
+                expiry.batch_ended();
             }
         }
         revoked
@@ -269,16 +340,76 @@ mod tests {
     }
 
     #[test]
-    fn few_revocations_are_in_flight_and_none_follows_the_end_of_the_term() {
+    fn few_batches_are_in_flight_and_none_follows_the_end_of_the_term() {
+        for pace in [Pace::Retcd, Pace::Etcd { database_fsync: Duration::ZERO }] {
+            let mut host = TestHost::new(None);
+            let mut expiry = Expiry::default();
+            host.grant(1..=5000, 5);
+            host.now = 5 * SECOND;
+            expiry.tick(&host);
+
+            let batches = (0..100).position(|_| {
+                host.now += BATCH_PAUSE;
+                expiry.step(&host, pace) == Step::Idle
+            });
+            assert_eq!(batches, Some(MAX_IN_FLIGHT));
+
+            expiry.batch_ended();
+            host.term += 1;
+            assert_eq!(expiry.step(&host, pace), Step::Idle);
+        }
+    }
+
+    #[test]
+    fn only_retcd_members_get_more_than_one_round_per_tick() {
+        // A full round takes four batches, so the last of the 40 follows after 39 pauses.
+        for (pace, took) in
+            [(Pace::Retcd, 39 * BATCH_PAUSE), (Pace::Etcd { database_fsync: Duration::ZERO }, 9 * INTERVAL)]
+        {
+            let mut host = TestHost::new(None);
+            host.grant(1..=5000, 5);
+
+            let revoked = run_at(pace, &mut Expiry::default(), &mut host, 10 * SECOND);
+            assert_eq!(revoked.len(), 5000);
+            assert_eq!([revoked[0].1, revoked[4999].1], [5 * SECOND, 5 * SECOND + took]);
+        }
+    }
+
+    #[test]
+    fn a_batch_has_fewer_leases_if_they_have_more_keys() {
+        for (keys, batch) in [(0, 128), (1, 64), (63, 2), (127, 1)] {
+            let mut host = TestHost::new(None);
+            host.grant(1..=200, 5);
+            for id in 1..=200 {
+                for key in 0..keys {
+                    host.shared()
+                        .lessor
+                        .lock()
+                        .attach(format!("{id}/{key}").as_bytes(), LeaseId(id))
+                        .unwrap();
+                }
+            }
+
+            let revoked = run_at(Pace::Retcd, &mut Expiry::default(), &mut host, 5 * SECOND);
+            assert_eq!(revoked.len(), batch, "{keys} keys");
+        }
+    }
+
+    #[test]
+    fn a_round_between_two_ticks_respects_renewals_and_stalls() {
         let mut host = TestHost::new(None);
         let mut expiry = Expiry::default();
-        host.grant(1..=100, 5);
-        host.now = 5 * SECOND;
-        expiry.tick(&host);
-        assert_eq!((0..100).position(|_| expiry.step(&host, None) == Step::Idle), Some(MAX_IN_FLIGHT));
+        host.grant(1..=1001, 5);
+        host.now = MILLISECOND;
+        host.grant(LOCK..=LOCK, 5);
 
-        expiry.revocation_ended();
-        host.term += 1;
-        assert_eq!(expiry.step(&host, None), Step::Idle);
+        host.now = 4 * SECOND;
+        host.shared().lessor.lock().renew(LeaseId(1001), host.now);
+        run_at(Pace::Retcd, &mut expiry, &mut host, 5 * SECOND);
+        host.lease_state().pause(2 * SECOND);
+
+        let revoked = run_at(Pace::Retcd, &mut expiry, &mut host, 12 * SECOND);
+        assert_eq!(time_of_lock(&revoked), 7 * SECOND + 4 * BATCH_PAUSE, "it follows one full round");
+        assert_eq!(revoked.last(), Some(&(1001, 11 * SECOND)));
     }
 }

@@ -25,9 +25,9 @@ pub(super) async fn run(node: Rc<Node>) {
 
     loop {
         let pause = match expiry.step(node.parts(), expiry_pace(&node)) {
-            Step::Revoke { term, lease } => {
+            Step::Revoke { term, leases } => {
                 note_expiry(&node);
-                revocations.push(revoke(&node, term, lease));
+                revocations.push(revoke(&node, term, leases));
                 continue;
             }
             Step::Pause(time) => Some(time),
@@ -37,7 +37,7 @@ pub(super) async fn run(node: Rc<Node>) {
         tokio::select! {
             _ = tick.tick() => checkpoints.extend(expiry.tick(node.parts()).map(|due| checkpoint(&node, due))),
             Some(()) = checkpoints.next() => expiry.checkpoint_ended(node.parts()),
-            Some(()) = revocations.next() => expiry.revocation_ended(),
+            Some(()) = revocations.next() => expiry.batch_ended(),
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
     }
@@ -49,16 +49,22 @@ async fn checkpoint(node: &Node, Checkpoint { term, request }: Checkpoint) {
     }
 }
 
-async fn revoke(node: &Node, term: u64, id: LeaseId) {
-    let request = pb::InternalRaftRequest { header: as_root(node), ..leases::revocation(id) };
-    match node.propose_leading(term, request).await {
-        Ok(Reply::LeaseRevoke(_)) => node.metrics().lease_expired(),
-        // The revocation was rejected, either because the lease is already gone or for a temporary reason. No retry
-        // is needed here: a lease that still exists is reported as expired again.
-        Ok(_) => {}
-        Err(error) => log::warn!(
-            "failed to revoke lease", "lease-id" => id.to_string(), "error" => error.to_string()
-        ),
+async fn revoke(node: &Node, term: u64, ids: Vec<LeaseId>) {
+    let header = as_root(node);
+    let request =
+        |id: &LeaseId| pb::InternalRaftRequest { header: header.clone(), ..leases::revocation(*id) };
+    let results = node.propose_all_leading(term, ids.iter().map(request).collect()).await;
+
+    for (id, result) in ids.into_iter().zip(results) {
+        match result {
+            Ok(Reply::LeaseRevoke(_)) => node.metrics().lease_expired(),
+            // The revocation was rejected, either because the lease is already gone or for a temporary reason. No retry
+            // is needed here: a lease that still exists is reported as expired again.
+            Ok(_) => {}
+            Err(error) => log::warn!(
+                "failed to revoke lease", "lease-id" => id.to_string(), "error" => error.to_string()
+            ),
+        }
     }
 }
 

@@ -348,19 +348,19 @@ pub fn propose_then<F: FnOnce(Option<Outcome>) + 'static>(
     });
 }
 
-/// Sends an input other than a client proposal to the Raft thread, and waits up to `timeout` for its answer.
+/// Registers a request that the caller then sends to the Raft thread itself. The result waits up to `timeout` for its
+/// answer.
 ///
 /// # Panics
 /// If the thread serves no lane.
-pub async fn submit(id: RequestId, input: Input, timeout: Duration) -> Outcome {
+pub fn expect_outcome(id: RequestId, timeout: Duration) -> impl Future<Output = Outcome> {
     let (waiting, then) = Waiting::new(id);
     LANE.with(|lane| {
         let lane = lane.get().expect("called on a worker thread");
         let timeouts = Timeouts { started: Instant::now(), timeout, wanted_until: None };
         lane.wait(id, timeouts, 0, Box::new(then));
-        lane.to_raft.send(input).map_err(|_| Unanswered::Stopped)
-    })?;
-    waiting.outcome().await
+    });
+    waiting.outcome()
 }
 
 /// A handle for awaiting the answer to a proposal. Dropping it withdraws the proposal.

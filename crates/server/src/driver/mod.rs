@@ -144,13 +144,13 @@ impl Common {
 pub enum Input {
     /// A batch of proposals from one worker thread.
     Propose(Vec<Proposal>),
-    /// A request that this member created in its role as leader, such as a lease revocation. It is dropped if the
+    /// Requests that this member created in its role as leader, such as lease revocations. They are dropped if the
     /// member is no longer the leader of that term.
     ProposeLeading {
         /// The term in which the member made the decision.
         term: u64,
-        /// The encoded request.
-        payload: Bytes,
+        /// The encoded requests.
+        payloads: Vec<Bytes>,
     },
     /// An encoded conf change.
     ProposeConfChange(Proposal),

@@ -305,9 +305,7 @@ impl RaftLoop {
             Input::Propose(proposals) => Event::Propose(proposals),
             Input::ProposeConfChange(change) => Event::ProposeConfChange(change),
             Input::Withdraw(id) => Event::Withdraw(id),
-            Input::ProposeLeading { term, payload } => {
-                Event::ProposeLeading { term, payloads: vec![payload] }
-            }
+            Input::ProposeLeading { term, payloads } => Event::ProposeLeading { term, payloads },
             Input::Message(message) => {
                 self.inbox.taken();
                 Event::Message(message)

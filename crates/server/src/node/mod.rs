@@ -31,6 +31,7 @@ use apply::{ApplyError, Quota, Reply, RequestKind, Shared};
 use backend::Backend;
 use bytes::Bytes;
 use env::Clock;
+use futures_util::future::join_all;
 use membership::{Attributes, Payload};
 use mvcc::Store;
 use mvcc::watch::Hub;
@@ -472,18 +473,44 @@ impl Node {
     /// Proposes a request that this member created as the leader of `term`, such as a lease revocation. If the member
     /// is no longer the leader of that term, the request is dropped and times out.
     pub async fn propose_leading(&self, term: u64, request: pb::InternalRaftRequest) -> Result<Reply, Error> {
-        let Encoded { id, payload, .. } = self.encode(request)?;
-        let input = Input::ProposeLeading { term, payload };
-        Ok(self.submit(id, input).await?.result?)
+        self.propose_all_leading(term, vec![request]).await.pop().expect("each request has a result")
+    }
+
+    /// Like [`Node::propose_leading`], for requests that share their Raft messages and their fsync. Returns the result of
+    /// each, in order.
+    pub(crate) async fn propose_all_leading(
+        &self,
+        term: u64,
+        requests: Vec<pb::InternalRaftRequest>,
+    ) -> Vec<Result<Reply, Error>> {
+        let mut payloads = Vec::new();
+        let mut results = Vec::new();
+        for request in requests {
+            let answer = self.encode(request).map(|Encoded { id, payload, .. }| {
+                payloads.push(payload);
+                self.expect_answer(id)
+            });
+            results.push(async move { answer?.await?.result.map_err(Error::from) });
+        }
+
+        match self.inner.common.to_raft.send(Input::ProposeLeading { term, payloads }) {
+            Ok(()) => join_all(results).await,
+            Err(_) => results.iter().map(|_| Err(Error::Stopped)).collect(),
+        }
     }
 
     /// Sends an input other than a client proposal to the Raft thread, and waits for its answer.
     pub async fn submit(&self, id: RequestId, input: Input) -> Result<Answer, Error> {
+        let answer = self.expect_answer(id);
+        self.inner.common.to_raft.send(input).map_err(|_| Error::Stopped)?;
+        answer.await
+    }
+
+    /// Returns the answer to a request. Call this before the request is sent to the Raft thread.
+    fn expect_answer(&self, id: RequestId) -> impl Future<Output = Result<Answer, Error>> {
         let start = Instant::now();
-        match lanes::submit(id, input, self.inner.api.request_timeout).await {
-            Ok((answer, _)) => Ok(answer),
-            Err(reason) => Err(self.explain(reason, start)),
-        }
+        let outcome = lanes::expect_outcome(id, self.inner.api.request_timeout);
+        async move { outcome.await.map(|(answer, _)| answer).map_err(|reason| self.explain(reason, start)) }
     }
 
     /// Returns the error for the most likely reason why a request that began at `start` got no answer.

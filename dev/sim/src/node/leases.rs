@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use apply::Shared;
 use member::confirmation::Confirmation;
-use member::leases::expiry::{self, Checkpoint, Expiry};
+use member::leases::expiry::{self, Checkpoint, Expiry, Pace};
 use member::leases::host::{Host, LeaseState, Settings};
 use member::leases::renewal::{self, Ended, Outcome, Renewal, Round, Step, Wait};
 use member::machine::Event as Input;
@@ -63,7 +63,7 @@ impl Leases {
 pub(super) enum LeaseProposal {
     Checkpoint,
     ClearedCheckpoint,
-    Revocation,
+    Revocation { ends_batch: bool },
 }
 
 struct PendingRenewal {
@@ -194,21 +194,24 @@ impl Node {
         ctx: &mut Context,
     ) -> Result<(), StopReason> {
         let fsync = Duration::from_micros(ctx.profile.sync_latency.1 + self.fsync_delay(ctx));
-        let pace = running.leases.is_paced.then_some(fsync);
+        let is_paced = running.leases.is_paced;
+        let pace = if is_paced { Pace::Etcd { database_fsync: fsync } } else { Pace::Retcd };
 
         loop {
             match self.with_expiry(running, ctx, |expiry, host| expiry.step(host, pace)) {
-                expiry::Step::Revoke { term, lease } => {
-                    let id =
-                        propose(running, ctx, LeaseProposal::Revocation, term, leases::revocation(lease));
-                    ctx.note("expired", &[self.slot as u64, lease.0 as u64], || {
-                        format!("{} {lease}", self.name)
-                    });
-                    ctx.stats.expiries += 1;
-                    ctx.oracle.expiries.insert(id.0);
+                expiry::Step::Revoke { term, leases: batch } => {
+                    for lease in &batch {
+                        let proposal = LeaseProposal::Revocation { ends_batch: batch.last() == Some(lease) };
+                        let id = propose(running, ctx, proposal, term, leases::revocation(*lease));
+                        ctx.note("expired", &[self.slot as u64, lease.0 as u64], || {
+                            format!("{} {lease}", self.name)
+                        });
+                        ctx.stats.expiries += 1;
+                        ctx.oracle.expiries.insert(id.0);
+                    }
                 }
                 expiry::Step::Pause(time) => {
-                    ctx.stats.coverage.count_if(Situation::PacedExpiry, true);
+                    ctx.stats.coverage.count_if(Situation::PacedExpiry, is_paced);
                     self.after(ctx, time.as_micros() as u64, Action::Revoke);
                     break;
                 }
@@ -230,7 +233,8 @@ impl Node {
             LeaseProposal::Checkpoint => {
                 self.with_expiry(running, ctx, |expiry, host| expiry.checkpoint_ended(host))
             }
-            LeaseProposal::Revocation => running.leases.expiry.revocation_ended(),
+            LeaseProposal::Revocation { ends_batch: true } => running.leases.expiry.batch_ended(),
+            LeaseProposal::Revocation { ends_batch: false } => {}
         }
         self.after(ctx, 0, Action::Revoke);
     }

@@ -7,13 +7,15 @@
 //! another member.
 //!
 //! Expiry waits for no follower, which would release locks later than an etcd leader does. While a quorum needs etcd, it
-//! takes as long as etcd would on the disk of this member's database.
+//! takes as long as etcd would on the disk of this member's database. It exceeds etcd's 1,000 leases per second only if
+//! every member, learners included, has answered that it runs retcd.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use member::leases::expiry::Pace;
 use membership::Member;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -34,6 +36,8 @@ pub(crate) struct RevocationPace {
     applied: AtomicU64,
     /// How many of them etcd has applied, or `None` if there is no etcd member to wait for.
     confirmed: watch::Sender<Option<u64>>,
+    /// [`Voters::is_only_retcd`], as of the last answers.
+    is_only_retcd: AtomicBool,
 }
 
 impl RevocationPace {
@@ -62,10 +66,14 @@ pub(crate) fn note_expiry(node: &Node) {
     node.parts().revocation_pace.wanted.notify_one();
 }
 
-/// Returns the duration of an fsync of this member's database, if a quorum needs etcd.
-pub(crate) fn expiry_pace(node: &Node) -> Option<Duration> {
-    let needs_etcd = node.parts().revocation_pace.confirmed.borrow().is_some();
-    needs_etcd.then(|| node.backend().fsync_time())
+pub(crate) fn expiry_pace(node: &Node) -> Pace {
+    let pace = &node.parts().revocation_pace;
+    if pace.is_only_retcd.load(SeqCst) {
+        return Pace::Retcd;
+    }
+
+    let needs_etcd = pace.confirmed.borrow().is_some();
+    Pace::Etcd { database_fsync: if needs_etcd { node.backend().fsync_time() } else { Duration::ZERO } }
 }
 
 /// Finds out what etcd has applied. It does nothing while no lease is revoked through this member.
@@ -78,6 +86,7 @@ pub(crate) async fn run(node: Node) {
         pace.wanted.notified().await;
         if Instant::now() >= valid_until {
             voters = Voters::ask(&node).await;
+            pace.is_only_retcd.store(voters.is_only_retcd(), SeqCst);
             valid_until = Instant::now() + LIST_VALID_FOR;
         }
 
@@ -101,22 +110,40 @@ struct Voters {
     retcd: usize,
     /// The etcd voters that answered.
     etcd: Vec<Member>,
+    /// Whether a learner runs etcd, or did not answer.
+    may_have_etcd_learner: bool,
 }
 
 impl Voters {
     async fn ask(node: &Node) -> Self {
         let cluster = node.shared().cluster();
-        let answers = join_all(cluster.voters().map(|voter| runs_retcd(node, voter))).await;
+        let answers = join_all(cluster.members().map(|member| runs_retcd(node, member))).await;
 
-        let mut voters = Self { total: answers.len(), ..Self::default() };
-        for (voter, answer) in cluster.voters().zip(answers) {
-            match answer {
-                Some(true) => voters.retcd += 1,
-                Some(false) => voters.etcd.push(voter.clone()),
-                None => {}
-            }
+        let mut voters = Self::default();
+        for (member, answer) in cluster.members().zip(answers) {
+            voters.add(member, answer);
         }
         voters
+    }
+
+    /// Counts a member's answer to whether it runs retcd.
+    fn add(&mut self, member: &Member, answer: Option<bool>) {
+        if member.is_learner {
+            self.may_have_etcd_learner |= answer != Some(true);
+            return;
+        }
+
+        self.total += 1;
+        match answer {
+            Some(true) => self.retcd += 1,
+            Some(false) => self.etcd.push(member.clone()),
+            None => {}
+        }
+    }
+
+    /// Returns whether all voters and learners are known to run retcd.
+    fn is_only_retcd(&self) -> bool {
+        self.retcd == self.total && !self.may_have_etcd_learner
     }
 
     /// Returns the members of which one must keep up.
@@ -137,7 +164,7 @@ mod tests {
     fn etcd_sets_the_pace_if_it_leads_or_the_running_retcd_voters_are_no_quorum() {
         let awaited = |retcd, etcd: &[u64], leader| {
             let etcd = etcd.iter().map(|id| Member::new(MemberId(*id), Vec::new())).collect();
-            let voters = Voters { total: 3, retcd, etcd };
+            let voters = Voters { total: 3, retcd, etcd, ..Voters::default() };
             voters.awaited(MemberId(leader)).iter().map(|member| member.id.0).collect::<Vec<_>>()
         };
 
@@ -145,6 +172,22 @@ mod tests {
         assert_eq!(awaited(1, &[2, 3], 1), [2, 3]);
         assert_eq!(awaited(1, &[2], 1), [2], "the third voter is down");
         assert!(awaited(2, &[3], 1).is_empty());
+    }
+
+    #[test]
+    fn a_voter_or_learner_that_may_run_etcd_keeps_etcds_rate_of_expiry() {
+        for is_learner in [false, true] {
+            for (answer, expected) in [(Some(true), true), (Some(false), false), (None, false)] {
+                let mut other = Member::new(MemberId(2), Vec::new());
+                other.is_learner = is_learner;
+
+                let mut voters = Voters::default();
+                voters.add(&Member::new(MemberId(1), Vec::new()), Some(true));
+                voters.add(&other, answer);
+                assert_eq!(voters.is_only_retcd(), expected, "{answer:?}");
+                assert_eq!(voters.total, if is_learner { 1 } else { 2 });
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]
