@@ -4,19 +4,11 @@ use std::fmt::Write as _;
 use std::ops::Range;
 use std::time::Duration;
 
-pub use gotext::{quote, shell_word, size, unquote_front};
+pub use gotext::{hex_escaped, quote, shell_word, size, unquote_front};
 
 /// Formats a duration as Go does: `3.458665ms`, `1m2s`, `0s`.
 pub fn duration(duration: Duration) -> String {
     gotext::GoDuration::from(duration).to_string()
-}
-
-/// Formats every byte as `\xNN`.
-pub fn hex_escaped(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut out, byte| {
-        let _ = write!(out, "\\x{byte:02x}");
-        out
-    })
 }
 
 /// Escapes the characters that a terminal would not show as text, such as line breaks and escape sequences.

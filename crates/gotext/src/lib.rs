@@ -25,7 +25,7 @@ mod typed_size;
 pub mod url;
 
 pub use duration::GoDuration;
-pub use hex::hex;
+pub use hex::{hex, hex_escaped};
 pub use json::{Escapes, json_string, log_string, write_json_string};
 pub use number::{NumberFault, boolean, float, int, parse_bool, parse_int, parse_uint, uint};
 pub use plural::counted;
