@@ -123,15 +123,16 @@ pub fn float(value: f64) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
+
+    // Go uses scientific notation for magnitudes below 0.0001 and from one million upwards.
+    if value == 0.0 || (1e-4..1e6).contains(&value.abs()) {
+        return value.to_string();
+    }
+
     let scientific = format!("{value:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
     let Ok(exponent) = exponent.parse::<i32>() else { return scientific };
-    // Go uses scientific notation for magnitudes below 0.0001 and from one million upwards.
-    match exponent {
-        -4..6 => format!("{value}"),
-        exponent if exponent < 0 => format!("{digits}e-{:02}", -exponent),
-        exponent => format!("{digits}e+{exponent:02}"),
-    }
+    format!("{digits}e{exponent:+03}")
 }
 
 #[cfg(test)]
@@ -219,6 +220,15 @@ mod tests {
             let want = format!("strconv.ParseBool: parsing \"{text}\": invalid syntax");
             assert_eq!((parse_bool(text), boolean(text)), (None, Err(want)));
         }
+    }
+
+    #[test]
+    fn floats_change_notation_at_the_same_magnitudes_as_in_go() {
+        assert_eq!(float(1e-4), "0.0001");
+        assert_eq!(float(-0.000_099), "-9.9e-05");
+        assert_eq!(float(-999_999.5), "-999999.5");
+        assert_eq!(float(1e6), "1e+06");
+        assert_eq!(float(1e100), "1e+100");
     }
 
     #[test]
