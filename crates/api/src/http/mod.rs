@@ -8,6 +8,7 @@ mod access;
 mod debug;
 mod health;
 mod repairing;
+mod scrape;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub use access::{AccessControl, Allowed};
 pub use debug::{DebugPages, debug_page};
 pub use health::HealthCounters;
 pub use repairing::Repairing;
+pub use scrape::scrape_response;
 pub use telemetry::profile::{DebugPage, DebugRequest};
 
 use crate::grpc::{HttpBody, Peer};
@@ -115,10 +117,7 @@ impl HttpSide {
             return redirect(request, json_api::routes::PREFIX, compat);
         }
         match path {
-            "/metrics" => {
-                let content_type = HeaderValue::from_static(telemetry::metrics::CONTENT_TYPE);
-                typed(StatusCode::OK, content_type, (self.metrics)())
-            }
+            "/metrics" => scrape_response(request.headers(), (self.metrics)()),
             "/health" => match get_only(request) {
                 Some(refusal) => refusal,
                 None => self.health(member, request.uri()).await,

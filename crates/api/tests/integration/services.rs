@@ -385,6 +385,8 @@ async fn http_endpoints_answer_as_upstreams() {
     check("GET /version", 200, r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#).await;
     let page = check("GET /metrics", 200, "metric 1\n").await;
     assert!(page.head.contains("Content-Type: text/plain; version=0.0.4"));
+    let page = fetch(&fixture, "HEAD /metrics", "accept-encoding: gzip\r\n").await;
+    assert!(page.head.contains("Content-Encoding: gzip"), "{}", page.head);
     check("GET /debug/vars", 200, "{}").await;
     check("GET /v2/keys", 404, "404 page not found\n").await;
     check("OPTIONS /anything", 200, "").await;

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use api::grpc::{HttpBody, Peer};
-use api::http::{PLAIN_TEXT, error, typed};
+use api::http::{PLAIN_TEXT, error, scrape_response, typed};
 use bytes::Bytes;
 use client::Client;
 use client::internal::{Address, Encryption, Endpoint};
@@ -137,10 +137,7 @@ pub(crate) async fn answer<B>(
             Some(text) => typed(StatusCode::OK, HeaderValue::from_static("text/plain; version=0.0.4"), text),
             None => error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error"),
         },
-        "/proxy/metrics" => {
-            let content_type = HeaderValue::from_static(telemetry::metrics::CONTENT_TYPE);
-            typed(StatusCode::OK, content_type, (proxy.own_metrics)())
-        }
+        "/proxy/metrics" => scrape_response(request.headers(), (proxy.own_metrics)()),
         "/health" | "/proxy/health" if request.method() != Method::GET => {
             log::warn!("/health error", "status-code" => 405_u64);
             let mut refusal = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
