@@ -157,6 +157,26 @@ pub fn socket_inode(_local: SocketAddrV4, _remote: SocketAddrV4) -> io::Result<O
     unsupported("socket lookups")
 }
 
+/// A pipe between two sockets, which cannot be created.
+pub enum SplicePipe {}
+
+impl SplicePipe {
+    /// Always fails, so that the caller copies the data.
+    pub fn new() -> io::Result<Self> {
+        unsupported("transfers without a copy")
+    }
+
+    /// Cannot be called.
+    pub fn fill(&self, _socket: impl AsFd) -> io::Result<usize> {
+        match *self {}
+    }
+
+    /// Cannot be called.
+    pub fn drain(&self, _socket: impl AsFd, _len: usize) -> io::Result<usize> {
+        match *self {}
+    }
+}
+
 /// The profiler is unavailable. It checks this first, and never calls the functions that sample threads.
 pub const CAN_PROFILE: bool = false;
 

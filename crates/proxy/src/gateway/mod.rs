@@ -3,11 +3,12 @@
 //! An endpoint that cannot be connected to is deactivated, and is checked again once per retry interval, or as soon
 //! as a client finds no active endpoint. The gateway does not inspect the traffic.
 //!
-//! It runs on the caller's Tokio runtime. Each connection uses one task and two 16 KiB buffers.
+//! It runs on the caller's Tokio runtime. Each connection uses one task, in which `relay` passes its bytes.
 //!
 //! **Source**: etcd `server/proxy/tcpproxy`.
 
 mod pick;
+mod relay;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,25 +22,26 @@ use tokio::time::{sleep, timeout};
 
 pub use pick::Endpoint;
 use pick::Picker;
+use relay::Relay;
 
 /// The retry interval used for `--retry-delay=0`.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// An endpoint that does not accept a connection within this time is deactivated.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-const BUFFER_BYTES: usize = 16 << 10;
 /// The delay after a failed `accept`, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Gateway {
     picker: Mutex<Picker>,
     interval: Duration,
+    relay: Relay,
 }
 
 impl Gateway {
     /// Creates a gateway for `endpoints`. Deactivated endpoints are checked again every `interval`.
     pub fn new(endpoints: Vec<Endpoint>, interval: Duration) -> Arc<Self> {
         let interval = if interval.is_zero() { DEFAULT_INTERVAL } else { interval };
-        Arc::new(Self { picker: Mutex::new(Picker::new(endpoints)), interval })
+        Arc::new(Self { picker: Mutex::new(Picker::new(endpoints)), interval, relay: Relay::default() })
     }
 
     /// Accepts and forwards connections. Never returns.
@@ -58,8 +60,8 @@ impl Gateway {
         }
     }
 
-    async fn serve(self: Arc<Self>, mut caller: TcpStream) {
-        let Some(mut endpoint) = self.connect().await else { return };
+    async fn serve(self: Arc<Self>, caller: TcpStream) {
+        let Some(endpoint) = self.connect().await else { return };
         for stream in [&caller, &endpoint] {
             let _ = stream.set_nodelay(true);
             // Enable TCP keepalive on both connections. If the client or the endpoint disappears without closing its
@@ -67,9 +69,7 @@ impl Gateway {
             client::internal::detect_death(stream);
         }
         // Ignore errors: the client and the endpoint handle a broken connection themselves.
-        let _ =
-            tokio::io::copy_bidirectional_with_sizes(&mut caller, &mut endpoint, BUFFER_BYTES, BUFFER_BYTES)
-                .await;
+        let _ = self.relay.run(caller, endpoint).await;
     }
 
     /// Connects to the next reachable endpoint. Returns `None` if none is reachable.

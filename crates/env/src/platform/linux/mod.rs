@@ -7,6 +7,7 @@ mod process;
 mod profiling;
 mod socket_table;
 mod sockets;
+mod splice;
 mod threads;
 
 pub use call_filter::*;
@@ -16,6 +17,7 @@ pub use process::*;
 pub use profiling::*;
 pub use socket_table::*;
 pub use sockets::*;
+pub use splice::*;
 pub use threads::*;
 
 /// Compiles the enclosed items only if the Linux implementation of [`crate::platform`] is selected. Tests of behaviour
