@@ -30,8 +30,9 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> Self {
-        Self { key: key.clone(), range_end: range_end.clone() }
+    /// Copies the keys. A span outlives its request, whose whole buffer a shared key would keep in memory.
+    pub(crate) fn new(key: &[u8], range_end: &[u8]) -> Self {
+        Self { key: Bytes::copy_from_slice(key), range_end: Bytes::copy_from_slice(range_end) }
     }
 
     fn is_key(&self) -> bool {
@@ -275,6 +276,16 @@ mod tests {
 
     fn is_cached(cache: &mut Cache, request: &pb::RangeRequest) -> bool {
         cache.get(request) != Lookup::Miss
+    }
+
+    #[test]
+    fn a_remembered_write_does_not_keep_its_request_in_memory() {
+        let message = Bytes::from(b"key and value".to_vec());
+        let mut cache = Cache::default();
+        cache.written(Span::new(&message.slice(..3), b""), 6);
+
+        assert!(message.is_unique());
+        assert!(cache.is_outdated(&span("key", ""), 5));
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(crate) async fn put(
     context: &CallContext,
     request: pb::PutRequest,
 ) -> Result<pb::PutResponse, Status> {
-    let guard = WriteGuard::begin(proxy, vec![Span::new(&request.key, &bytes::Bytes::new())]);
+    let guard = WriteGuard::begin(proxy, vec![Span::new(&request.key, b"")]);
     let client = proxy.upstream.client_for(context);
     let response = match &proxy.leasing {
         Some(leasing) => leasing.put(&client, request).await,
@@ -119,7 +119,7 @@ fn spans_to_invalidate(txn: &pb::TxnRequest, spans: &mut Vec<Span>) {
     spans.extend(txn.compare.iter().map(|compare| Span::new(&compare.key, &compare.range_end)));
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
-            Some(Request::RequestPut(put)) => spans.push(Span::new(&put.key, &bytes::Bytes::new())),
+            Some(Request::RequestPut(put)) => spans.push(Span::new(&put.key, b"")),
             Some(Request::RequestDeleteRange(delete)) => {
                 spans.push(Span::new(&delete.key, &delete.range_end));
             }

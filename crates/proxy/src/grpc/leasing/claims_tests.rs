@@ -60,7 +60,7 @@ fn applied(operation: Request, revision: i64) -> WriteOutcome {
 }
 
 fn range(key: &'static str, range_end: &'static str) -> Writes {
-    Writes { keys: Vec::new(), ranges: vec![Span::new(&key.into(), &range_end.into())] }
+    Writes { keys: Vec::new(), ranges: vec![Span::new(key.as_ref(), range_end.as_ref())] }
 }
 
 #[test]
