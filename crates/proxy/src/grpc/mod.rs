@@ -40,6 +40,7 @@ use std::sync::Arc;
 use client::Client;
 use parking_lot::Mutex;
 use telemetry::metrics::Families;
+use tokio::runtime::Handle;
 
 pub use cluster::Identity;
 pub use http::MetricsText;
@@ -54,6 +55,8 @@ pub(crate) struct Proxy {
     cache: Mutex<Cache>,
     families: Arc<Families>,
     hub: watch::Inputs,
+    /// The runtime on which the hub runs.
+    first_worker: Handle,
     renewals: lease::Renewals,
     leader: leader::Leader,
     identity: Identity,

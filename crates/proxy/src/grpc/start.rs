@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use telemetry::log;
 use telemetry::metrics::Families;
+use tokio::runtime::Handle;
 
 use super::cache::Cache;
 use super::cluster::{self, Identity, Proxies};
@@ -349,6 +350,7 @@ fn assemble(
         Ok::<_, client::Error>(FirstWorkerParts { leasing, hub: inputs, renewals, leader, self_client })
     });
     let FirstWorkerParts { leasing, hub, renewals, leader, self_client } = central??;
+    let first_worker = on_worker(workers, 0, || async { Handle::current() })?;
     let cluster_metrics = ClusterMetrics::new(&settings.endpoints, metrics_connector(settings)?);
     let own_metrics = own_metrics(families.clone(), methods);
     let cache = Mutex::new(Cache::default());
@@ -358,6 +360,7 @@ fn assemble(
         cache,
         families,
         hub,
+        first_worker,
         renewals,
         leader,
         identity,

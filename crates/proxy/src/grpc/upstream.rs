@@ -52,11 +52,12 @@ impl Upstream {
 
     /// Returns the current worker's client, with the caller's auth token and deadline.
     pub(crate) fn client_for(&self, context: &CallContext) -> Client {
-        let client = self.client().with_deadline(context.deadline);
-        match context.token() {
-            Some(token) => client.with_token(token),
-            None => client,
-        }
+        on_behalf_of(self.client(), context)
+    }
+
+    /// Like [`Upstream::client_for`], but for calls that are made on the first worker.
+    pub(crate) fn first_client_for(&self, context: &CallContext) -> Client {
+        on_behalf_of(&self.clients[0], context)
     }
 
     /// Forwards a request unchanged.
@@ -163,6 +164,14 @@ impl Upstream {
         }
         let message = "etcdserver: key is not provided".to_owned();
         Err(client::Error::Rpc { code: client::Code::InvalidArgument, message })
+    }
+}
+
+fn on_behalf_of(client: &Client, context: &CallContext) -> Client {
+    let client = client.with_deadline(context.deadline);
+    match context.token() {
+        Some(token) => client.with_token(token),
+        None => client,
     }
 }
 

@@ -126,3 +126,32 @@ async fn a_watch_with_a_start_revision_is_probed_only_after_a_lagging_check() {
         assert_eq!(created.header.unwrap().revision, confirmed, "from revision {start_revision}");
     }
 }
+
+#[tokio::test]
+async fn requests_are_answered_in_order_after_the_client_has_stopped_sending() {
+    use pb::watch_request::RequestUnion;
+
+    let cluster = Fake::start();
+    let (_proxy, client) = start(settings(&cluster)).await;
+    let create = |watch_id, range_end: &'static str| {
+        let request = pb::WatchCreateRequest {
+            key: "k".into(),
+            range_end: range_end.into(),
+            watch_id,
+            ..Default::default()
+        };
+        RequestUnion::CreateRequest(request)
+    };
+    let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 7 });
+    let requests = [create(7, ""), cancel, create(8, "a"), create(9, "l")]
+        .map(|request| pb::WatchRequest { request_union: Some(request) });
+
+    let path = api::services::methods::path::WATCH;
+    let mut responses: client::internal::Streaming<pb::WatchResponse> =
+        client.open_stream(tokio_stream::iter(requests), path, false).await.unwrap();
+
+    for expected in [(7, true, false), (7, false, true), (-1, true, true), (9, true, false)] {
+        let response = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap().unwrap();
+        assert_eq!((response.watch_id, response.created, response.canceled), expected);
+    }
+}

@@ -1,8 +1,8 @@
 //! The hub: the task that runs the [`Groups`] state machine, and opens and closes watches on the cluster as `Groups`
 //! directs.
 //!
-//! The hub runs on the first worker and owns all the state. Client streams on any worker send it requests, and take
-//! their responses from their [`Outlet`].
+//! The hub runs on the first worker and owns all the state. Client streams on any worker send it requests through
+//! their intake, and take their responses from their [`Outlet`].
 //!
 //! The hub's input queue is unbounded. That is acceptable because a watch request is queued only after a round trip to
 //! the cluster, and because responses from the cluster are buffered nowhere else.
