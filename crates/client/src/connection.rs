@@ -59,6 +59,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The largest window that HTTP/2 allows. Unread data of a stream counts against it, and must not block the other streams.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// The largest frame that a server may send. `h2` reads about one frame with each system call, and the default is 16 KiB.
+const MAX_FRAME_BYTES: u32 = 64 << 10;
 /// The minimum interval between HTTP/2 keepalive pings. Servers close connections that ping too often.
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The idle time before the first TCP keepalive probe, and the interval between probes. Go uses the same value.
@@ -675,6 +677,7 @@ where
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
+        .max_frame_size(MAX_FRAME_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if !dial.keepalive_time.is_zero() {

@@ -68,3 +68,17 @@ async fn unread_responses_block_no_other_call() {
         assert_eq!(read.unwrap().unwrap().to_bytes().len(), RESPONSE_BYTES);
     }
 }
+
+#[tokio::test]
+async fn a_large_response_arrives_in_large_frames() {
+    let (listener, pool) = listen().await;
+    tokio::spawn(async move { serve(&mut accept(&listener).await, RESPONSE_BYTES).await });
+
+    let mut body = request(&pool).await;
+    let mut largest = 0_usize;
+    while let Some(frame) = body.frame().await {
+        largest = largest.max(frame.unwrap().into_data().unwrap().len());
+    }
+
+    assert_eq!(largest, MAX_FRAME_BYTES as usize);
+}
