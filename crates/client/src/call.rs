@@ -130,7 +130,15 @@ impl Client {
     /// # Errors
     /// Fails if the server returns an error, the request exceeds
     /// [`Options::max_send_bytes`](crate::Options::max_send_bytes), or the client's deadline passes.
-    pub async fn call<R: Rpc>(&self, mut request: R) -> Result<R::Response, Error> {
+    pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, Error> {
+        let mut response: R::Response = decode(self.call_without_decoding(request).await?)?;
+        self.namespace.strip_response(&mut response);
+        Ok(response)
+    }
+
+    /// Like [`Client::call`], but returns the response as the server has encoded it, so its keys include the namespace.
+    #[doc(hidden)]
+    pub async fn call_without_decoding<R: Rpc>(&self, mut request: R) -> Result<Bytes, Error> {
         self.namespace.prefix_request(&mut request);
         if let Err(error) = self.check_size(&request) {
             self.report(R::PATH, self.first_attempt(), None, &error, None);
@@ -139,9 +147,7 @@ impl Client {
 
         let encoded = EncodedRequest::new(&request);
         drop(request);
-        let mut response: R::Response = decode(self.call_encoded(encoded).await?)?;
-        self.namespace.strip_response(&mut response);
-        Ok(response)
+        self.call_encoded(encoded).await
     }
 
     /// The future is boxed, so that it is compiled here, and not again in each crate that makes a call.

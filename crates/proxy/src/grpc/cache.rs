@@ -18,6 +18,10 @@ use proto::etcdserverpb as pb;
 
 const MAX_ENTRIES: usize = 2048;
 const MAX_BYTES: usize = 64 << 20;
+/// One entry may take the cache's size divided by this.
+const ENTRY_DIVISOR: usize = 8;
+/// A larger response is never cached.
+pub(crate) const MAX_ENTRY_BYTES: usize = MAX_BYTES / ENTRY_DIVISOR;
 /// The number of recent writes that are remembered.
 const MAX_WRITES: usize = 1024;
 
@@ -161,7 +165,7 @@ impl Cache {
         }
         let entry_key = cache_key(request);
         let (newest, bytes) = (request.revision == 0, entry_key.len() + response.encoded_len());
-        if bytes > self.limits.1 / 8 || (!newest && request.revision <= self.compacted_revision) {
+        if bytes > self.limits.1 / ENTRY_DIVISOR || (!newest && request.revision <= self.compacted_revision) {
             return;
         }
         let span = Span::new(&request.key, &request.range_end);

@@ -16,8 +16,13 @@ use http_body_util::{BodyExt, Empty};
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::mvccpb::KeyValue;
 use tokio::sync::watch;
 
+use super::cache::MAX_ENTRY_BYTES;
+
+/// The only key that exists, in any namespace. Its value is too large for the proxy's cache.
+pub(crate) const LARGE_KEY: &[u8] = b"large";
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
@@ -137,8 +142,13 @@ impl Service for Cluster {
     fn grpc(self: &Rc<Self>, call: Call) {
         let cluster = Self::clone(self);
         match call.path() {
-            path::RANGE => call.unary(id::RANGE, async move |_: pb::RangeRequest, _| {
-                Ok(pb::RangeResponse { header: cluster.header(), ..Default::default() })
+            path::RANGE => call.unary(id::RANGE, async move |request: pb::RangeRequest, _| {
+                let mut response = pb::RangeResponse { header: cluster.header(), ..Default::default() };
+                if request.key.ends_with(LARGE_KEY) {
+                    let value = vec![7_u8; MAX_ENTRY_BYTES].into();
+                    response.kvs.push(KeyValue { key: request.key, value, ..Default::default() });
+                }
+                Ok(response)
             }),
             path::TXN => call.unary(id::TXN, async move |_: pb::TxnRequest, _| {
                 Ok(pb::TxnResponse { header: cluster.header(), ..Default::default() })

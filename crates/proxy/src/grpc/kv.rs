@@ -5,28 +5,60 @@
 //!
 //! **Source**: etcd `server/proxy/grpcproxy/kv.go`.
 
-use api::grpc::{CallContext, Code, Status};
+use api::grpc::{CallContext, Code, Pieces, Reply, Status, write_prefix};
+use bytes::{Bytes, BytesMut};
+use prost::Message as _;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 
 use super::Proxy;
-use super::cache::{Lookup, Span};
+use super::cache::{Lookup, MAX_ENTRY_BYTES, Span};
 use super::upstream::status_of;
+
+/// The response to `KV.Range`.
+pub(crate) enum RangeReply {
+    Decoded(pb::RangeResponse),
+    /// The cluster's message, which is sent on without a copy.
+    Encoded(Bytes),
+}
+
+impl Reply for RangeReply {
+    fn write_framed(&self, buffer: &mut BytesMut) {
+        match self {
+            Self::Decoded(response) => response.write_framed(buffer),
+            Self::Encoded(message) => {
+                write_prefix(buffer, message.len());
+                buffer.extend_from_slice(message);
+            }
+        }
+    }
+
+    fn into_pieces(self) -> Pieces {
+        match self {
+            Self::Decoded(response) => response.into_pieces(),
+            Self::Encoded(message) => {
+                let mut prefix = BytesMut::new();
+                write_prefix(&mut prefix, message.len());
+                Pieces::Several(vec![prefix.freeze(), message])
+            }
+        }
+    }
+}
 
 /// Handles `KV.Range`.
 pub(crate) async fn range(
     proxy: &Proxy,
     context: &CallContext,
     request: pb::RangeRequest,
-) -> Result<pb::RangeResponse, Status> {
+) -> Result<RangeReply, Status> {
     let is_anonymous = context.token().is_none();
     if request.serializable && is_anonymous {
         let found = proxy.cache.lock().get(&request);
         match found {
             Lookup::Hit(answer) => {
                 proxy.families.proxy_cache_hits.add(1);
-                return Ok(answer);
+                return Ok(RangeReply::Decoded(answer));
             }
             Lookup::Compacted => {
                 proxy.families.proxy_cache_hits.add(1);
@@ -42,6 +74,16 @@ pub(crate) async fn range(
     let client = proxy.upstream.client_for(context);
     let answer = match &proxy.leasing {
         Some(leasing) => leasing.range(&client, is_anonymous, request.clone()).await,
+        None if proxy.upstream.is_transparent() => {
+            let message =
+                client.call_without_decoding(request.clone()).await.map_err(|error| status_of(&error))?;
+            if message.len() > MAX_ENTRY_BYTES {
+                return Ok(RangeReply::Encoded(message));
+            }
+
+            let decoded = pb::RangeResponse::decode(message);
+            Ok(decoded.map_err(|error| Status::new(Code::Internal, error.to_string()))?)
+        }
         None => proxy.upstream.range(&client, request.clone()).await,
     };
     let answer = answer.map_err(|error| status_of(&error))?;
@@ -50,7 +92,7 @@ pub(crate) async fn range(
         cache.add(epoch, &request, &answer);
         proxy.families.proxy_cache_keys.set_count(cache.len() as u64);
     }
-    Ok(answer)
+    Ok(RangeReply::Decoded(answer))
 }
 
 /// Handles `KV.Put`.

@@ -69,6 +69,11 @@ impl Upstream {
         self.client_for(context).call(request).await.map_err(|error| status_of(&error))
     }
 
+    /// Returns whether requests and responses pass without being changed or examined.
+    pub(crate) fn is_transparent(&self) -> bool {
+        self.namespace.is_empty() && self.newest_revision.is_none()
+    }
+
     /// Reads a range inside the namespace.
     pub(crate) async fn range(
         &self,

@@ -6,7 +6,8 @@ use client::Client;
 use proto::etcdserverpb as pb;
 use tokio::time::timeout;
 
-use super::fake::{Fake, TEST_TIMEOUT};
+use super::cache::MAX_ENTRY_BYTES;
+use super::fake::{Fake, LARGE_KEY, TEST_TIMEOUT};
 use super::{Identity, RunningProxy, Settings};
 use crate::discover::SrvQuery;
 
@@ -153,5 +154,21 @@ async fn requests_are_answered_in_order_after_the_client_has_stopped_sending() {
     for expected in [(7, true, false), (7, false, true), (-1, true, true), (9, true, false)] {
         let response = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap().unwrap();
         assert_eq!((response.watch_id, response.created, response.canceled), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_response_that_is_too_large_for_the_cache_arrives_whole_and_without_the_namespace() {
+    for namespace in ["", "team/"] {
+        let cluster = Fake::start();
+        let (_proxy, client) =
+            start(Settings { namespace: namespace.to_owned(), ..settings(&cluster) }).await;
+
+        let read = pb::RangeRequest { key: LARGE_KEY.into(), ..Default::default() };
+        let response = timeout(TEST_TIMEOUT, client.call(read)).await.unwrap().unwrap();
+
+        assert_eq!(response.header.unwrap().revision, 1);
+        assert_eq!(response.kvs[0].key, LARGE_KEY);
+        assert!(response.kvs[0].value == vec![7_u8; MAX_ENTRY_BYTES]);
     }
 }
