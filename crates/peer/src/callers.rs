@@ -1,11 +1,13 @@
-//! Listens on the peer port before a member starts, to learn which members expect a peer there.
+//! Listens on the peer port before a member starts, to learn which members expect a peer there, or to tell them that the
+//! member is starting.
 //!
-//! Every running member dials each of its peers ten times a second, and names itself and its cluster in the headers. Only
-//! `GET /members` is answered here. No Raft message is accepted, and nothing is written.
+//! Every running member dials each of its peers ten times a second, and names itself and its cluster in the headers. At most
+//! `GET /members` is served here. No Raft message is accepted, and nothing is written.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +30,8 @@ use crate::server::ACCEPT_RETRY_DELAY;
 
 /// No cluster has more members than this.
 const MAX_CALLERS: usize = 64;
+/// The body of the response to a request that is not served yet.
+pub(crate) const STARTING: &str = "the member is starting";
 
 /// A member that has tried to exchange Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +43,8 @@ pub struct Caller {
 }
 
 struct Recorder {
-    own: RemoteCluster,
+    /// The response to `GET /members`, if that is served.
+    own: Option<RemoteCluster>,
     callers: Mutex<BTreeMap<MemberId, Caller>>,
 }
 
@@ -49,16 +54,38 @@ pub async fn listen_for_callers(
     own: RemoteCluster,
     period: Duration,
 ) -> io::Result<Vec<Caller>> {
-    let acceptors: Vec<Acceptor> =
-        listeners.iter().map(|listener| listener.try_clone()?.start()).collect::<io::Result<_>>()?;
-    let recorder = Arc::new(Recorder { own, callers: Mutex::default() });
+    let recorder = Arc::new(Recorder { own: Some(own), callers: Mutex::default() });
 
     // The timeout is the normal end, and closes all connections.
-    let _ = timeout(period, join_all(acceptors.iter().map(|acceptor| recorder.accept(acceptor)))).await;
+    timeout(period, recorder.listen(listeners)).await.unwrap_or(Ok(()))?;
     Ok(recorder.callers.lock().values().cloned().collect())
 }
 
+/// Runs `work`, and meanwhile answers every request on `listeners` with [`crate::AskError::Starting`]. The sockets stay
+/// open for the transport.
+///
+/// Only a member without data may do this. Upstream etcd and older releases of retcd take the answer for that of a member
+/// that is down, and stop waiting for what it knows.
+pub async fn answer_starting_during<T>(listeners: &[Listener], work: impl Future<Output = T>) -> T {
+    let recorder = Arc::new(Recorder { own: None, callers: Mutex::default() });
+    let mut work = pin!(work);
+
+    tokio::select! {
+        output = &mut work => output,
+        // If listening fails, the peers only wait longer.
+        _ = recorder.listen(listeners) => work.await,
+    }
+}
+
 impl Recorder {
+    /// Serves until it is dropped. Returns immediately if there are no listeners.
+    async fn listen(self: &Arc<Self>, listeners: &[Listener]) -> io::Result<()> {
+        let acceptors: Vec<Acceptor> =
+            listeners.iter().map(|listener| listener.try_clone()?.start()).collect::<io::Result<_>>()?;
+        join_all(acceptors.iter().map(|acceptor| self.accept(acceptor))).await;
+        Ok(())
+    }
+
     async fn accept(self: &Arc<Self>, acceptor: &Acceptor) {
         let mut connections = JoinSet::new();
         loop {
@@ -81,9 +108,11 @@ impl Recorder {
     }
 
     fn answer(&self, request: &Request<Incoming>) -> Response<Reply> {
-        if request.uri().path() == "/members" {
-            let mut response = typed(JSON, members_json(&self.own.members));
-            let id = HeaderValue::from_str(&self.own.id.to_string()).expect("an ID is hexadecimal");
+        if let Some(own) = &self.own
+            && request.uri().path() == "/members"
+        {
+            let mut response = typed(JSON, members_json(&own.members));
+            let id = HeaderValue::from_str(&own.id.to_string()).expect("an ID is hexadecimal");
             response.headers_mut().insert(CLUSTER_ID, id);
             return response;
         }
@@ -97,6 +126,25 @@ impl Recorder {
         {
             callers.insert(id, Caller { id, cluster, peer_urls: header(headers, &PEER_URLS).to_owned() });
         }
-        text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting")
+        text(StatusCode::SERVICE_UNAVAILABLE, STARTING)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::{Dialer, Socket};
+    use crate::{AskError, Client, Log};
+
+    #[tokio::test]
+    async fn a_starting_member_says_so_and_reports_no_cluster() {
+        const LIMIT: Duration = Duration::from_secs(60);
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", socket.local_addr().unwrap());
+        let listeners = [Listener::plain(Socket::Tcp(socket), "peer")];
+        let client = Client::new(Dialer::new(LIMIT, None), Log::silent());
+
+        let answer = answer_starting_during(&listeners, client.describe(&url, LIMIT)).await;
+        assert!(matches!(answer, Err(AskError::Starting(_))), "{answer:?}");
     }
 }

@@ -22,6 +22,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use types::{ClusterId, LeaseId, MemberId, Version};
 
+use crate::callers::STARTING;
 use crate::handler::{HashKv, HashKvError, LeaseError, LeaseTimes, PromoteError};
 use crate::identity::{
     APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, KEY_COUNT, ORIGIN, SERVER_FROM, SPACE_SETTINGS,
@@ -109,6 +110,9 @@ pub enum AskError {
     /// The request timed out.
     #[error("request to {0} timed out")]
     Timeout(String),
+    /// The member serves no requests yet. In response to [`Client::describe`], this also means that it has no data.
+    #[error("request to {0} was refused: the member is starting")]
+    Starting(String),
     /// The response has an unexpected HTTP status.
     #[error("{url} returned HTTP status {status}: {body}")]
     Status { url: String, status: StatusCode, body: String },
@@ -149,7 +153,11 @@ impl PeerResponse {
         if self.status == StatusCode::OK {
             return Ok(self);
         }
+
         let body = self.text();
+        if self.status == StatusCode::SERVICE_UNAVAILABLE && body == STARTING {
+            return Err(AskError::Starting(self.url));
+        }
         Err(AskError::Status { url: self.url, status: self.status, body })
     }
 

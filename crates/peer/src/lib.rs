@@ -63,7 +63,7 @@ mod stream_writer;
 mod transport;
 mod url;
 
-pub use callers::{Caller, listen_for_callers};
+pub use callers::{Caller, answer_starting_during, listen_for_callers};
 pub use client::{AskError, Client, ClusterError, Description, JOIN_TIMEOUT, RemoteCluster, Versions};
 pub use context::Config;
 pub use handler::{

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use peer::net::Listener;
-use peer::{Caller, Client, RemoteCluster};
+use peer::{AskError, Caller, Client, RemoteCluster};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::local_address::listens_at;
@@ -21,6 +21,8 @@ use crate::log;
 
 /// The pause between two queries to one peer.
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for a new member during its first election timeout, when its peers are probably about to start.
+const FIRST_QUERY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a restarting member gives the others before it opens its directory. Members dial each other twice in that time.
 const RESTART_PERIOD: Duration = Duration::from_millis(200);
 /// How long an objection must last before it is logged. A peer that is starting can cause one briefly.
@@ -114,8 +116,9 @@ pub async fn await_peers(
         }
         if Instant::now() >= next_warning {
             next_warning = Instant::now() + WARNING_INTERVAL;
+            let errors: Vec<String> = poller.errors().iter().map(ToString::to_string).collect();
             log::warn!("this member takes no part in Raft until enough peers confirm that its data belongs to their cluster",
-                "local-member-id" => directory.id, "errors" => &poller.errors());
+                "local-member-id" => directory.id, "errors" => &errors);
             Notice::new(directory, &objection).log();
         }
     }
@@ -164,16 +167,24 @@ async fn ask_former_cluster(
     }
 }
 
+/// Returns a peer's answer. Waits for a peer that is starting as long as for a silent one.
 async fn ask(directory: &Directory, client: &Client, urls: Vec<String>) -> Option<Answer> {
-    query(directory, client, urls).await.ok()
+    let deadline = Instant::now() + directory.request_timeout;
+    loop {
+        match query(directory, client, urls.clone()).await {
+            Err(AskError::Starting(_)) if Instant::now() < deadline => {}
+            result => return result.ok(),
+        }
+        sleep(QUERY_INTERVAL).await;
+    }
 }
 
 /// Returns the first answer at any of a peer's URLs, or the last error.
-async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Result<Answer, String> {
+async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Result<Answer, AskError> {
     let mut queries: FuturesUnordered<_> =
         urls.iter().map(|url| client.describe(url, directory.request_timeout)).collect();
 
-    let mut last_error = peer::AskError::NoUrl.to_string();
+    let mut last_error = AskError::NoUrl;
     while let Some(result) = queries.next().await {
         match result {
             Ok(peer::Description { cluster, is_retcd, origin, .. }) => {
@@ -186,16 +197,26 @@ async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Res
                     steady_for: Duration::ZERO,
                 });
             }
-            Err(error) => last_error = error.to_string(),
+            Err(error) => last_error = error,
         }
     }
     Err(last_error)
 }
 
+/// Returns whether a member in this state must keep waiting for the peers whose queries have failed with `errors`.
+///
+/// A peer that says that it is starting has no data, but counts as silent. Only a new member need not wait for it, and only
+/// if no peer is down: a peer that is down may have data, and may come up in that time.
+fn awaits_starting_peer(state: State, errors: &[&AskError]) -> bool {
+    let starting = errors.iter().filter(|error| matches!(error, AskError::Starting(_))).count();
+    let is_any_down = starting < errors.len();
+    starting > 0 && (state != State::New || is_any_down)
+}
+
 /// The outcome of one query.
 struct Reply {
     urls: Vec<String>,
-    result: Result<Answer, String>,
+    result: Result<Answer, AskError>,
     at: Instant,
 }
 
@@ -255,13 +276,28 @@ impl<'a> Poller<'a> {
     /// Updates the survey after the next reply, or after [`QUERY_INTERVAL`].
     async fn advance(&mut self) {
         if let Ok(Some(reply)) = timeout(QUERY_INTERVAL, self.queries.next()).await {
-            self.schedule(reply.urls.clone(), QUERY_INTERVAL);
+            self.schedule(reply.urls.clone(), self.query_interval());
             self.record(reply);
         }
 
-        self.survey.answers = self.latest.values().filter_map(|reply| reply.result.clone().ok()).collect();
-        self.survey.is_complete = self.latest.len() == self.queries.len()
-            || self.started.elapsed() >= self.directory.election_timeout;
+        let answers = self.latest.values().filter_map(|reply| reply.result.as_ref().ok());
+        self.survey.answers = answers.cloned().collect();
+
+        let have_all_replied = self.latest.len() == self.queries.len()
+            && !awaits_starting_peer(self.directory.state, &self.errors());
+        self.survey.is_complete = have_all_replied || self.has_waited_in_full();
+    }
+
+    fn has_waited_in_full(&self) -> bool {
+        self.started.elapsed() >= self.directory.election_timeout
+    }
+
+    fn query_interval(&self) -> Duration {
+        if self.directory.state == State::New && !self.has_waited_in_full() {
+            FIRST_QUERY_INTERVAL
+        } else {
+            QUERY_INTERVAL
+        }
     }
 
     /// Stores a reply, and notes for how long the peer has said the same about this member.
@@ -276,7 +312,26 @@ impl<'a> Poller<'a> {
         self.latest.insert(reply.urls.clone(), reply);
     }
 
-    fn errors(&self) -> Vec<String> {
-        self.latest.values().filter_map(|reply| reply.result.clone().err()).collect()
+    fn errors(&self) -> Vec<&AskError> {
+        self.latest.values().filter_map(|reply| reply.result.as_ref().err()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_member_with_no_peer_down_does_not_wait_for_a_starting_peer() {
+        let starting = AskError::Starting(String::new());
+        let down = AskError::Timeout(String::new());
+
+        assert!(!awaits_starting_peer(State::New, &[&starting, &starting]));
+        assert!(!awaits_starting_peer(State::New, &[&down, &down]));
+        assert!(awaits_starting_peer(State::New, &[&starting, &down]));
+        for state in [State::Restored, State::Continued] {
+            assert!(awaits_starting_peer(state, &[&starting]));
+            assert!(!awaits_starting_peer(state, &[&down]));
+        }
     }
 }

@@ -74,8 +74,10 @@ pub fn ask_cluster(
     let cluster_id = membership::cluster_id(members.iter().map(|member| member.id));
     let directory = settings.with_no_data(Existing { cluster_id, members });
     let versions = old_peers::check(client, &other_urls, Known::Nothing, setup.election_timeout());
-    let (versions, admitted) =
-        runtime.block_on(async { tokio::join!(versions, admission::check(&directory, client, listeners)) });
+    let checks = async { tokio::join!(versions, admission::check(&directory, client, listeners)) };
+    // Members that start at once would wait for each other's silent ports. A sole voter's check listens on them itself.
+    let answering = if directory.needs_confirmation() { listeners } else { &[] };
+    let (versions, admitted) = runtime.block_on(peer::answer_starting_during(answering, checks));
 
     match admitted.map_err(refuse) {
         Err(StartError::Emptied(id)) if !other_urls.is_empty() => Err(StartError::AlreadyBootstrapped(id)),
