@@ -13,6 +13,7 @@ pub mod compactor;
 mod consistency;
 pub(crate) mod corruption;
 mod divergence;
+pub(crate) mod first_election;
 mod health;
 pub(crate) mod isolation;
 mod lease_expiry;
@@ -33,9 +34,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::driver::Fatal;
 use crate::driver::fatal::REMOVED;
 use crate::driver::lanes::Answer;
-use crate::driver::{Fatal, Input};
 use crate::joining::{restored, v2_entries};
 use crate::log::{self, Field};
 use crate::node::{Error, Node, etcd_pace};
@@ -44,11 +45,6 @@ use compactor::{Compactor, Retention};
 use versions::{VERSION_INTERVAL, follow_cluster_version, log_cluster_version, settle_cluster_version};
 
 pub use crate::driver::task_event::TaskEvent;
-
-/// For `--initial-election-tick-advance`, a starting member checks at this interval whether it is connected to its
-/// peers. It gives up after `TICK_ADVANCE_CHECKS` checks.
-const TICK_ADVANCE_INTERVAL: Duration = Duration::from_millis(50);
-const TICK_ADVANCE_CHECKS: u32 = 100;
 
 /// The interval at which a starting member checks whether it has applied an entry, or has a new leader.
 const FIRST_ENTRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -62,7 +58,7 @@ pub(crate) const DESCRIPTOR_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The interval between two warnings about auth recovery mode.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Starts all background tasks.
+/// Starts the background tasks that every member runs.
 pub(crate) fn start(
     node: &Node,
     workers: &Workers,
@@ -72,9 +68,6 @@ pub(crate) fn start(
 ) {
     let (own, fatal) = (node.clone(), node.parts().common.fatal.clone());
     workers.spawn_on(0, move || run(own, events, published, fatal));
-    let (own, wanted) = (node.clone(), options.initial_election_tick_advance);
-    let ticks = options.bootstrap.election_ticks;
-    workers.spawn_on(0, move || advance_first_election(own, wanted, ticks));
     let own = node.clone();
     if let Some(retention) = options.auto_compaction {
         workers.spawn_on(0, move || compact(own, retention));
@@ -185,38 +178,6 @@ pub async fn run(
 async fn leave(fatal: Fatal) {
     tokio::time::sleep(REMOVED_DELAY).await;
     fatal.stop(REMOVED.to_owned());
-}
-
-/// Implements `--initial-election-tick-advance`, which shortens the first election timeout after a start. Once the
-/// member is connected to more than one peer, it advances its election timer by the election timeout minus two ticks.
-/// If the cluster already has a leader, two ticks are enough for its heartbeat to arrive and prevent an election.
-pub(crate) async fn advance_first_election(node: Node, wanted: bool, election_ticks: u32) {
-    let ticks: Field<'static> = ("election-ticks", election_ticks.into());
-    if node.shared().cluster().members().len() <= 1 {
-        // A single-member cluster has no timeout to shorten, because its member campaigns immediately.
-        return;
-    }
-    if !wanted {
-        return log::info("skipping initial election tick advance", &[ticks]);
-    }
-    log::info("starting initial election tick advance", &[ticks]);
-    for _ in 0..TICK_ADVANCE_CHECKS {
-        tokio::time::sleep(TICK_ADVANCE_INTERVAL).await;
-        let active = node.parts().transport.active_peers();
-        if active > 1 {
-            let forward = election_ticks.saturating_sub(2);
-            log::info!(
-                "initialized peer connections; fast-forwarding election ticks",
-                "local-member-id" => node.id(),
-                "forward-ticks" => forward,
-                "election-ticks" => election_ticks,
-                "active-remote-members" => active
-            );
-            // A closed queue means that the member is stopping.
-            let _ = node.parts().common.to_raft.send(Input::Advance(forward));
-            return;
-        }
-    }
 }
 
 /// Runs automatic compaction on the schedule of [`Compactor`].

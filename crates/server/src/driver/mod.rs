@@ -139,6 +139,9 @@ impl Common {
     }
 }
 
+/// The term of the entries with which a new cluster begins. It has no leader.
+pub(crate) const BOOTSTRAP_TERM: u64 = 1;
+
 /// An input for the Raft thread.
 #[derive(Debug)]
 pub enum Input {
@@ -182,10 +185,10 @@ pub enum Input {
     },
     /// Requests the current Raft status.
     Status(oneshot::Sender<consensus::Status>),
-    /// Advances the election timer by this many ticks.
+    /// Advances the election timer by this many ticks, unless a leader is known.
     Advance(u32),
-    /// Starts an election immediately.
-    Campaign,
+    /// Starts the first election of a new cluster immediately, unless one has begun.
+    FirstCampaign,
     /// Only wakes the Raft thread.
     Wake,
     /// Stops the thread after it has dispatched the pending effects.

@@ -27,7 +27,7 @@ use super::log_thread::{LogWork, LogWriter};
 use super::mailbox::{Receiver, RecvError, StandIn};
 use super::progress::RaftPublisher;
 use super::threads::Threads;
-use super::{Common, Input};
+use super::{BOOTSTRAP_TERM, Common, Input};
 use crate::log;
 
 /// An unanswered read index request is repeated after this time.
@@ -324,20 +324,27 @@ impl RaftLoop {
             Input::Applied(index) => Event::Applied(index),
             Input::ConfChangeApplied(change) => Event::ConfChangeApplied(change),
             Input::Wake => return Ok(true),
-            Input::Advance(ticks) => {
-                // Skipping ticks is meant to start an election sooner, so a leader skips none. On a leader, ticks
-                // trigger heartbeats and quorum checks, which must not run early.
-                let ticks = if self.common.progress.is_leader() { 0 } else { ticks };
-                for _ in 0..ticks {
-                    self.step(Event::Tick(self.facts()))?;
-                }
-                return Ok(true);
-            }
-            Input::Campaign => Event::Campaign,
+            Input::Advance(ticks) => return self.advance_election_timer(ticks).map(|()| true),
+            Input::FirstCampaign if self.member.term() > BOOTSTRAP_TERM => return Ok(true),
+            Input::FirstCampaign => Event::Campaign,
             Input::Stop => return Ok(false),
         };
         self.step(input)?;
         Ok(true)
+    }
+
+    /// Skips ticks to start an election sooner. Skips none if a leader is known, whose heartbeats and quorum checks must not
+    /// be due early, or during a WAL write, which would seem to have taken that long.
+    fn advance_election_timer(&mut self, ticks: u32) -> Result<(), RaftError> {
+        self.route()?;
+        if self.member.leadership().leader.0 != 0 || self.member.pending_write_age(self.heartbeat).is_some() {
+            return Ok(());
+        }
+
+        for _ in 0..ticks {
+            self.step(Event::Tick(self.facts()))?;
+        }
+        Ok(())
     }
 
     /// Tells the member that a peer is down, and reports the early election if one starts.

@@ -388,6 +388,7 @@ fn assemble(
     lanes::start(&workers, &common);
     peers.side.set_node(Some(node.clone()));
     background::start(&node, &workers, options, task_events, published);
+    background::first_election::start(&node, &workers, options, &directory, &gate);
     if !gate.is_open() {
         let client = peers.client.clone();
         let fatal = common.fatal.clone();

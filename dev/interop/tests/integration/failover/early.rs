@@ -1,7 +1,7 @@
 //! Tests of fast failover (`--fast-failover`) that do not measure time.
 //!
 //! The members have the longest possible election timeout, and refuse to vote for that long after the leader's last
-//! message. Only an early election can therefore explain a new leader. A new cluster would also wait that long for its
+//! message. Only an early election can therefore explain a new leader. A new cluster can also wait that long for its
 //! first leader, so it starts with the default timeout, and the members are then restarted one by one.
 
 use std::net::TcpStream;

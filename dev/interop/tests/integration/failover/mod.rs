@@ -12,6 +12,7 @@ mod cut_off;
 mod durable_changes;
 mod early;
 mod etcd_pace;
+mod first_election;
 mod slow_disk;
 mod waiting_locks;
 
