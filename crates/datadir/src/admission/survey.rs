@@ -203,14 +203,14 @@ async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Res
     Err(last_error)
 }
 
-/// Returns whether a member in this state must keep waiting for the peers whose queries have failed with `errors`.
+/// Returns whether a member in this state must keep waiting for a peer, given the latest answer or error of each.
 ///
 /// A peer that says that it is starting has no data, but counts as silent. Only a new member need not wait for it, and only
-/// if no peer is down: a peer that is down may have data, and may come up in that time.
-fn awaits_starting_peer(state: State, errors: &[&AskError]) -> bool {
+/// if no other peer could still object in that time: one that is down, or an etcd member that may be replaying its WAL.
+fn awaits_starting_peer(state: State, answers: &[Answer], errors: &[&AskError]) -> bool {
     let starting = errors.iter().filter(|error| matches!(error, AskError::Starting(_))).count();
-    let is_any_down = starting < errors.len();
-    starting > 0 && (state != State::New || is_any_down)
+    let could_object = starting < errors.len() || answers.iter().any(|answer| !answer.is_retcd);
+    starting > 0 && (state != State::New || could_object)
 }
 
 /// The outcome of one query.
@@ -284,7 +284,7 @@ impl<'a> Poller<'a> {
         self.survey.answers = answers.cloned().collect();
 
         let have_all_replied = self.latest.len() == self.queries.len()
-            && !awaits_starting_peer(self.directory.state, &self.errors());
+            && !awaits_starting_peer(self.directory.state, &self.survey.answers, &self.errors());
         self.survey.is_complete = have_all_replied || self.has_waited_in_full();
     }
 
@@ -319,19 +319,28 @@ impl<'a> Poller<'a> {
 
 #[cfg(test)]
 mod tests {
+    use types::ClusterId;
+
     use super::*;
 
     #[test]
-    fn only_a_new_member_with_no_peer_down_does_not_wait_for_a_starting_peer() {
+    fn only_a_new_member_to_which_nobody_could_object_does_not_wait_for_a_starting_peer() {
         let starting = AskError::Starting(String::new());
         let down = AskError::Timeout(String::new());
+        let cluster = RemoteCluster { id: ClusterId(0xc1), members: Vec::new() };
+        let retcd =
+            Answer { urls: Vec::new(), cluster, is_retcd: true, origin: None, steady_for: Duration::ZERO };
+        let etcd = Answer { is_retcd: false, ..retcd.clone() };
 
-        assert!(!awaits_starting_peer(State::New, &[&starting, &starting]));
-        assert!(!awaits_starting_peer(State::New, &[&down, &down]));
-        assert!(awaits_starting_peer(State::New, &[&starting, &down]));
+        assert!(!awaits_starting_peer(State::New, &[], &[&starting, &starting]));
+        assert!(!awaits_starting_peer(State::New, &[retcd], &[&starting]));
+        assert!(!awaits_starting_peer(State::New, &[], &[&down, &down]));
+
+        assert!(awaits_starting_peer(State::New, &[], &[&starting, &down]));
+        assert!(awaits_starting_peer(State::New, &[etcd], &[&starting]));
         for state in [State::Restored, State::Continued] {
-            assert!(awaits_starting_peer(state, &[&starting]));
-            assert!(!awaits_starting_peer(state, &[&down]));
+            assert!(awaits_starting_peer(state, &[], &[&starting]));
+            assert!(!awaits_starting_peer(state, &[], &[&down]));
         }
     }
 }
