@@ -102,3 +102,32 @@ async fn answer(request: Request, answers: Rc<Answers>) {
     // Sending fails if the client has disconnected, which is harmless.
     let _ = respond.send_all(&answers.head, answer.clone(), &answers.trailers);
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::load::{self, LoadPlan};
+
+    #[test]
+    fn an_open_loop_accounts_for_every_scheduled_put() {
+        let socket = listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let endpoints = vec![format!("http://{}", socket.local_addr().unwrap())];
+        std::thread::spawn(move || local_runtime().unwrap().block_on(accept(socket, 1)));
+
+        let plan = LoadPlan {
+            endpoints,
+            connections: 1,
+            clients: 4,
+            warmup: Duration::ZERO,
+            duration: Duration::from_millis(100),
+            rate: Some(8000.0),
+            ..Default::default()
+        };
+        let report = load::run(&plan).unwrap();
+
+        assert_eq!(report.errors(), 0);
+        assert_eq!(report.class("put").map_or(0, |put| put.count) + report.not_started, 800);
+    }
+}

@@ -1,11 +1,12 @@
-//! Drives all closed-loop clients of one connection from a single task. A closed-loop client sends its next request
-//! when the previous one is answered.
+//! Drives all clients of one connection from a single task. In a closed loop, a client sends its next request when the
+//! previous one is answered. In an open loop, it then waits until the connection's [`Schedule`] has an operation for it.
 //!
 //! When the load generator shares a core with the server, any CPU time that it uses slows the server down. The clients
 //! therefore have no tasks or stream objects of their own (see [`calls`](super::calls)). The clock is read once for all
 //! responses that arrive together, and the requests that follow them are sent with one system call.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -17,6 +18,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::calls::{Answer, Calls};
 use super::ops::{Client, Operation};
+use super::pace::Schedule;
 use super::report::Samples;
 use super::{FAILURE_BACKOFF, Window, note};
 use crate::wire::{Socket, Status, unframed};
@@ -26,6 +28,8 @@ const READ_BYTES: usize = 64 << 10;
 /// The state that all connections of a thread share.
 pub(super) struct Shared {
     pub(super) samples: RefCell<Samples>,
+    /// The scheduled operations that were never started.
+    pub(super) not_started: Cell<u64>,
     /// The read buffer.
     buffer: RefCell<Vec<u8>>,
     pub(super) window: Window,
@@ -34,7 +38,7 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(window: Window) -> Rc<Self> {
         let buffer = RefCell::new(vec![0; READ_BYTES]);
-        Rc::new(Self { samples: RefCell::default(), buffer, window })
+        Rc::new(Self { samples: RefCell::default(), not_started: Cell::new(0), buffer, window })
     }
 }
 
@@ -51,6 +55,10 @@ pub(super) struct ClientLoop {
     socket: Box<dyn Socket>,
     calls: Calls,
     slots: Vec<Slot>,
+    /// `None` in a closed loop.
+    schedule: Option<Schedule>,
+    /// The clients that wait for `schedule`.
+    idle: VecDeque<usize>,
     /// The clients that are pausing because their last call failed. They continue when the `backoff` timer fires.
     backing_off: Vec<usize>,
     backoff: Option<Pin<Box<Sleep>>>,
@@ -58,24 +66,41 @@ pub(super) struct ClientLoop {
 }
 
 impl ClientLoop {
-    pub(super) fn new(socket: Box<dyn Socket>, clients: Vec<Client>, shared: Rc<Shared>) -> Self {
+    pub(super) fn new(
+        socket: Box<dyn Socket>,
+        clients: Vec<Client>,
+        schedule: Option<Schedule>,
+        shared: Rc<Shared>,
+    ) -> Self {
         let begun = Instant::now();
         let slot = |client: Client| Slot { client, operation: Operation::Get(0), begun, waits: false };
         let slots = clients.into_iter().map(slot).collect();
-        let mut client_loop =
-            Self { socket, calls: Calls::default(), slots, backing_off: Vec::new(), backoff: None, shared };
-        (0..client_loop.slots.len()).for_each(|number| client_loop.begin(number, begun));
+        let mut client_loop = Self {
+            socket,
+            calls: Calls::default(),
+            slots,
+            schedule,
+            idle: VecDeque::new(),
+            backing_off: Vec::new(),
+            backoff: None,
+            shared,
+        };
+        (0..client_loop.slots.len()).for_each(|number| client_loop.proceed(number, begun));
         client_loop
     }
 
     /// Runs until the measurement window has ended and all calls are answered, or until the connection fails.
     pub(super) async fn run(mut self) {
         let outcome = poll_fn(|cx| self.poll_run(cx)).await;
+        let not_started = self.schedule.as_ref().map_or(0, Schedule::remaining);
+        self.shared.not_started.update(|count| count + not_started);
+
+        let is_open = self.schedule.is_some();
         if let Err(status) = outcome
-            && self.shared.window.covers(Instant::now())
+            && (is_open || self.shared.window.covers(Instant::now()))
         {
-            // Count every call in flight as failed.
-            for slot in self.slots.iter().filter(|slot| slot.waits) {
+            // Count every call in flight as failed. An open loop may have none, so count all its clients.
+            for slot in self.slots.iter().filter(|slot| slot.waits || is_open) {
                 self.shared.samples.borrow_mut().fail(slot.operation.class(), &status);
             }
         }
@@ -92,14 +117,30 @@ impl ClientLoop {
             {
                 self.backoff = None;
                 let now = Instant::now();
-                std::mem::take(&mut self.backing_off).into_iter().for_each(|number| self.begin(number, now));
+                std::mem::take(&mut self.backing_off)
+                    .into_iter()
+                    .for_each(|number| self.proceed(number, now));
             }
-            if self.calls.unanswered() == 0 && self.backoff.is_none() {
+            let is_waiting = self.begin_due(cx)?;
+            if !is_waiting && self.calls.unanswered() == 0 && self.backoff.is_none() {
                 return Poll::Ready(Ok(()));
             }
             self.write(cx)?;
             ready!(self.poll_answers(cx))?;
         }
+    }
+
+    /// Gives the operations that are due to idle clients. Returns whether a client is left waiting for a later one.
+    fn begin_due(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
+        while let Some(&number) = self.idle.front() {
+            let schedule = self.schedule.as_mut().expect("only an open loop has idle clients");
+            let Poll::Ready(taken) = schedule.poll_take(cx) else { return Ok(true) };
+            let Some(due) = taken.map_err(Status::transport)? else { break };
+
+            self.idle.pop_front();
+            self.begin(number, due);
+        }
+        Ok(false)
     }
 
     /// Writes as much as the socket accepts.
@@ -127,6 +168,7 @@ impl ClientLoop {
             return Poll::Ready(Err(Status::transport("the server closed the connection")));
         }
         let now = Instant::now();
+        let is_open = self.schedule.is_some();
         let (slots, mut answered) = (&mut self.slots, Vec::new());
         let ended = |answer: Answer<'_>| {
             let Slot { client, operation, begun, waits } = &mut slots[answer.number];
@@ -137,20 +179,30 @@ impl ClientLoop {
                 false => Ok(()),
             });
             answered.push((answer.number, result.is_ok()));
-            if shared.window.covers(now) {
+            // An open loop also counts late responses. Otherwise the slow ones at the end would be left out.
+            if shared.window.covers(if is_open { *begun } else { now }) {
                 note(&shared.samples, operation.class(), result, now - *begun);
             }
         };
         self.calls.receive(read.filled(), ended).map_err(Status::transport)?;
         for (number, succeeded) in answered {
             if succeeded {
-                self.begin(number, now);
+                self.proceed(number, now);
             } else {
                 self.backing_off.push(number);
                 self.backoff.get_or_insert_with(|| Box::pin(sleep(FAILURE_BACKOFF)));
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Lets a client that has no call in flight continue.
+    fn proceed(&mut self, number: usize, now: Instant) {
+        if self.schedule.is_some() {
+            self.idle.push_back(number);
+        } else {
+            self.begin(number, now);
+        }
     }
 
     /// Starts a client's next operation, unless the measurement window has ended.

@@ -36,7 +36,7 @@ use tokio::runtime::LocalRuntime;
 
 use self::client_loop::ClientLoop;
 use self::ops::{Client, KeySpace, Methods, Shared, Workload, filler};
-use self::pace::DueQueue;
+use self::pace::{DueQueue, Schedule};
 use self::report::{Report, Samples};
 use crate::process;
 use crate::wire::{Channel, Socket, authority_of, dial, local_runtime};
@@ -137,6 +137,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client's pause after a failure. Without it, a server that rejects requests would be flooded with retries.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(10);
 
+/// Above this rate, several operations become due together. A wake-up and a system call for each operation would take
+/// too much CPU time from the server.
+const MAX_WAKE_UPS_PER_SECOND: f64 = 4000.0;
+
 /// Runs a workload, and returns its measurements.
 pub fn run(plan: &LoadPlan) -> anyhow::Result<Report> {
     Ok(run_beside(plan, |_| Ok(()))?.0)
@@ -152,6 +156,7 @@ pub(crate) fn run_beside<T: Send>(
         "clients, connections and threads must each be at least 1"
     );
     ensure!(plan.space.keys > 0, "at least one key is needed");
+    ensure!(plan.rate.is_none_or(|rate| rate > 0.0), "the rate must be above 0");
     let threads = plan.threads.min(plan.clients);
     let rendezvous = Arc::new(Rendezvous {
         barrier: Barrier::new(threads + 1 + usize::from(plan.workload.has_watchers())),
@@ -266,7 +271,7 @@ fn open_watchers(plan: &LoadPlan, epoch: Instant) -> anyhow::Result<(LocalRuntim
 
 fn shared_by_clients(plan: &LoadPlan, epoch: Instant) -> Shared {
     let mut value_bytes = plan.space.value_bytes;
-    if plan.workload == Workload::Watch {
+    if plan.workload.measures_watch_lag() {
         value_bytes = value_bytes.max(8);
     }
     Shared {
@@ -314,14 +319,6 @@ async fn prepare(
             Channel::connect(authority).await.with_context(|| format!("cannot connect to {authority}"))?;
         groups.push(Group { channel, socket: None, clients: Vec::new() });
     }
-    if fits_client_loop(plan) {
-        // Open the raw sockets, which carry the load, only after all channels are connected. A server may assign
-        // connections to its threads round-robin. If channels and sockets were opened alternately, all sockets could
-        // land on the same server threads.
-        for (number, group) in groups.iter_mut().enumerate() {
-            group.socket = Some(dial(authority(number)).await?);
-        }
-    }
     for (position, number) in (index..plan.clients).step_by(threads).enumerate() {
         let connection = position % groups.len();
         let methods = servers[connection % servers.len()].1.clone();
@@ -332,15 +329,23 @@ async fn prepare(
         clients.iter_mut().map(move |client| client.prepare(channel))
     });
     try_join_all(preparing).await?;
+
+    if fits_client_loop(plan) {
+        // Open the raw sockets, which carry the load, last. A server closes a connection that stays silent while many
+        // keys are written. It may also assign connections to its threads round-robin, so if channels and sockets were
+        // opened alternately, all sockets could land on the same server threads.
+        for (number, group) in groups.iter_mut().enumerate() {
+            group.socket = Some(dial(authority(number)).await?);
+        }
+    }
     Ok(groups)
 }
 
-/// Returns whether a [`ClientLoop`] can run the workload. That requires a closed loop (no fixed rate) and small unary
-/// requests.
+/// Returns whether a [`ClientLoop`] can run the workload. That requires small unary requests.
 fn fits_client_loop(plan: &LoadPlan) -> bool {
     let request_bytes =
         4 * plan.space.key_bytes.max(plan.space.prefix.len() + 20) + plan.space.value_bytes + 100;
-    plan.rate.is_none() && plan.workload != Workload::Lease && request_bytes <= calls::MAX_REQUEST_BYTES
+    plan.workload != Workload::Lease && request_bytes <= calls::MAX_REQUEST_BYTES
 }
 
 async fn drive(
@@ -350,16 +355,19 @@ async fn drive(
     window: Window,
 ) -> anyhow::Result<Outcome> {
     let shared = client_loop::Shared::new(window);
-    let queue = plan.rate.map(|rate| {
+    let queue = plan.rate.filter(|_| !fits_client_loop(plan)).map(|rate| {
         let queue = DueQueue::default();
         let feeding = pace::feed(queue.clone(), rate / threads as f64, window.begin, window.end);
         tokio::task::spawn_local(feeding);
         queue
     });
     let mut tasks = Vec::new();
-    for Group { channel, socket, clients } in groups {
+    for (number, Group { channel, socket, clients }) in groups.into_iter().enumerate() {
         if let Some(socket) = socket {
-            tasks.push(tokio::task::spawn_local(ClientLoop::new(socket, clients, shared.clone()).run()));
+            let share = clients.len() as f64 / plan.clients as f64;
+            let schedule = plan.rate.map(|rate| schedule_of(number, rate, share, window)).transpose()?;
+            let client_loop = ClientLoop::new(socket, clients, schedule, shared.clone());
+            tasks.push(tokio::task::spawn_local(client_loop.run()));
             continue;
         }
         for client in clients {
@@ -374,8 +382,15 @@ async fn drive(
     tokio::time::sleep_until(until).await;
     let drained = tokio::time::timeout(DRAIN_TIMEOUT, join_all(tasks));
     drained.await.context("some operations had no response 20 s after the measurement ended")?;
-    let not_started = queue.map_or(0, |queue| queue.waiting() as u64);
+    let not_started = shared.not_started.get() + queue.map_or(0, |queue| queue.waiting() as u64);
     Ok(Outcome { samples: shared.samples.take(), not_started })
+}
+
+/// Returns the schedule of a connection that carries a share of the whole `rate`. The connections take turns.
+fn schedule_of(connection: usize, rate: f64, share: f64, window: Window) -> std::io::Result<Schedule> {
+    let burst = (rate / MAX_WAKE_UPS_PER_SECOND).ceil();
+    let start = window.begin + Duration::from_secs_f64(connection as f64 * burst / rate);
+    Schedule::new(rate * share, burst as u64, start, window.end)
 }
 
 async fn closed_loop(mut client: Client, channel: Channel, shared: Rc<client_loop::Shared>) {

@@ -30,6 +30,9 @@ pub enum Workload {
     Txn,
     /// A Kubernetes control plane: compare-and-put updates, reads, a few lists, and watches on the whole prefix.
     Kube,
+    /// Kubernetes-style updates that carry their send time, and three watches with `prev_kv` that check every revision.
+    /// No other client may write meanwhile.
+    WatchedTxn,
     /// Watch fan-out: puts carry their send time, and watchers measure the latency from put to event.
     Watch,
     /// Leases: grant, renew several times, revoke.
@@ -49,7 +52,12 @@ impl Workload {
     }
 
     pub(super) fn has_watchers(self) -> bool {
-        matches!(self, Self::Watch | Self::Kube)
+        self == Self::Kube || self.measures_watch_lag()
+    }
+
+    /// Returns whether the first eight bytes of each value are its send time.
+    pub(super) fn measures_watch_lag(self) -> bool {
+        matches!(self, Self::Watch | Self::WatchedTxn)
     }
 }
 
@@ -169,8 +177,7 @@ pub struct Shared {
     pub(super) range_limit: i64,
     pub(super) clients: u64,
     pub(super) value: Bytes,
-    /// The instant from which send times are measured. In the watch workload, each put stores its send time in its
-    /// value.
+    /// The instant from which send times are measured.
     pub(super) epoch: Instant,
 }
 
@@ -262,7 +269,7 @@ impl Client {
             Workload::Put | Workload::Watch | Workload::Lease => Operation::Put(self.draw_key()),
             Workload::Get | Workload::Serializable => self.get(),
             Workload::Range => self.range(),
-            Workload::Txn => self.txn(),
+            Workload::Txn | Workload::WatchedTxn => self.txn(),
             Workload::Kube => match self.draw.below(1000) {
                 0..500 => self.txn(),
                 500..997 => self.get(),
@@ -317,17 +324,15 @@ impl Client {
         };
         self.key.clear();
         shared.space.put_key(number, &mut self.key);
+
+        let stamped = shared.workload.measures_watch_lag().then(|| {
+            let sent = shared.epoch.elapsed().as_nanos() as u64;
+            [&sent.to_be_bytes()[..], &shared.value[8..]].concat()
+        });
+        let value = stamped.as_deref().unwrap_or(&shared.value[..]);
+
         write_framed(out, |out| match operation {
-            Operation::Put(_) => {
-                requests::put(out, &self.key, &shared.value);
-                if shared.workload == Workload::Watch {
-                    // Overwrite the first eight bytes of the value with the send time. The value is the last field of
-                    // the message, so it is at the end of `out`.
-                    let value = out.len() - shared.value.len();
-                    let sent = shared.epoch.elapsed().as_nanos() as u64;
-                    out[value..value + 8].copy_from_slice(&sent.to_be_bytes());
-                }
-            }
+            Operation::Put(_) => requests::put(out, &self.key, value),
             Operation::Get(_) => {
                 requests::get(out, &self.key, shared.workload == Workload::Serializable);
             }
@@ -337,7 +342,7 @@ impl Client {
                 RangeRequest { key, range_end, limit, ..Default::default() }.encode_raw(out);
             }
             Operation::Txn(slot) => {
-                requests::update(out, &self.key, self.mod_revisions[slot], &shared.value);
+                requests::update(out, &self.key, self.mod_revisions[slot], value);
             }
         });
     }

@@ -15,7 +15,7 @@ use super::report::{Class, Samples};
 use super::{LoadPlan, Window};
 use crate::wire::{Channel, Duplex};
 
-/// The number of watchers on the whole prefix in the `kube` workload, one per API server of a typical cluster. Each has
+/// The number of watchers on the whole prefix in the Kubernetes workloads, one per API server of a typical cluster. Each has
 /// its own connection.
 const KUBE_WATCHERS: usize = 3;
 /// Streams per connection in the `watch` workload.
@@ -23,7 +23,7 @@ const STREAMS_PER_CONNECTION: usize = 10;
 
 pub(super) struct Watchers {
     streams: Vec<Duplex>,
-    timed: bool,
+    workload: Workload,
     epoch: Instant,
     _channels: Vec<Channel>,
 }
@@ -55,7 +55,8 @@ pub(super) async fn open(
                 true => (shared.space.key(watcher as u64 % shared.space.keys), Bytes::new()),
                 false => (Bytes::from(shared.space.prefix.clone()), shared.space.end()),
             };
-            let create = WatchCreateRequest { key, range_end, ..Default::default() };
+            let prev_kv = shared.workload == Workload::WatchedTxn;
+            let create = WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
             stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })?;
             expected += 1;
         }
@@ -66,25 +67,25 @@ pub(super) async fn open(
         }
         opened.push(stream);
     }
-    Ok(Watchers { streams: opened, timed: fan_out, epoch: shared.epoch, _channels: channels })
+    Ok(Watchers { streams: opened, workload: shared.workload, epoch: shared.epoch, _channels: channels })
 }
 
 impl Watchers {
-    /// Reads events until the window ends. It is an error if a stream ends earlier.
+    /// Reads events until the window ends. A stream that ends earlier or has a wrong event counts as a failure.
     pub(super) async fn read(self, window: Window) -> anyhow::Result<Samples> {
         let samples = Rc::new(RefCell::new(Samples::default()));
         let readers = self
             .streams
             .into_iter()
-            .map(|stream| read_stream(stream, samples.clone(), window, self.timed, self.epoch))
+            .map(|stream| read_stream(stream, samples.clone(), window, self.workload, self.epoch))
             .map(tokio::task::spawn_local)
             .collect::<Vec<_>>();
         tokio::time::sleep_until(tokio::time::Instant::from_std(window.end)).await;
         for reader in readers {
-            if reader.is_finished() {
-                reader.await??;
-            } else {
+            if !reader.is_finished() {
                 reader.abort();
+            } else if let Err(error) = reader.await? {
+                samples.borrow_mut().fail(Class::Event, &error);
             }
         }
         Ok(samples.take())
@@ -95,26 +96,32 @@ async fn read_stream(
     mut stream: Duplex,
     samples: Rc<RefCell<Samples>>,
     window: Window,
-    timed: bool,
+    workload: Workload,
     epoch: Instant,
 ) -> anyhow::Result<()> {
     let mut response = PartialResponse::default();
+    let mut last_revision = None;
     loop {
         response.clear();
         response.merge(stream.receive_raw().await?.context("the watch stream ended")?)?;
         let now = Instant::now();
         ensure!(!response.canceled, "a watcher was cancelled: {}", response.cancel_reason);
-        if !window.covers(now) {
-            continue;
-        }
+
         let arrived = now - epoch;
         let mut samples = samples.borrow_mut();
         for event in response.events.drain(..) {
-            let latency = match timed.then(|| sent_at(event)).transpose()?.flatten() {
-                Some(sent) => arrived.saturating_sub(sent),
-                None => Duration::ZERO,
-            };
-            samples.record(Class::Event, latency);
+            let mut latency = Duration::ZERO;
+            if workload.measures_watch_lag() {
+                let event = PartialEvent::decode(event)?;
+                if workload == Workload::WatchedTxn {
+                    last_revision = Some(event.check_follows(last_revision)?);
+                }
+                latency = event.sent_at().map_or(Duration::ZERO, |sent| arrived.saturating_sub(sent));
+            }
+
+            if window.covers(now) {
+                samples.record(Class::Event, latency);
+            }
         }
     }
 }
@@ -137,20 +144,42 @@ struct PartialResponse {
 struct PartialEvent {
     #[prost(message, optional, tag = "2")]
     kv: Option<PartialKeyValue>,
+    #[prost(message, optional, tag = "3")]
+    prev_kv: Option<PartialKeyValue>,
 }
 
 /// The fields that are needed from a `KeyValue`.
 #[derive(Clone, PartialEq, Message)]
 struct PartialKeyValue {
+    #[prost(int64, tag = "3")]
+    mod_revision: i64,
+    #[prost(int64, tag = "4")]
+    version: i64,
     #[prost(bytes = "bytes", tag = "5")]
     value: Bytes,
 }
 
-/// Returns the time at which the put behind an event was sent, relative to `Watchers::epoch`. The time is stored in the
-/// first eight bytes of the value.
-fn sent_at(event: Bytes) -> anyhow::Result<Option<Duration>> {
-    let value = PartialEvent::decode(event)?.kv.unwrap_or_default().value;
-    Ok(value.first_chunk::<8>().map(|sent| Duration::from_nanos(u64::from_be_bytes(*sent))))
+impl PartialEvent {
+    /// Returns the time at which the write was sent, relative to `Watchers::epoch`. The time is stored in the first
+    /// eight bytes of the value.
+    fn sent_at(&self) -> Option<Duration> {
+        let sent = self.kv.as_ref()?.value.first_chunk::<8>()?;
+        Some(Duration::from_nanos(u64::from_be_bytes(*sent)))
+    }
+
+    /// Checks that the event has the next revision and its key's previous version. Returns its revision.
+    fn check_follows(&self, last_revision: Option<i64>) -> anyhow::Result<i64> {
+        let kv = self.kv.as_ref().context("an event has no key")?;
+        let revision = kv.mod_revision;
+        ensure!(
+            last_revision.is_none_or(|last| revision == last + 1),
+            "a watch got revision {revision} out of order"
+        );
+
+        let previous_version = self.prev_kv.as_ref().map_or(0, |previous| previous.version);
+        ensure!(kv.version == previous_version + 1, "the event of revision {revision} has a wrong prev_kv");
+        Ok(revision)
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +206,24 @@ mod tests {
         let changes = PartialResponse::decode(response.encode_to_vec().as_slice()).unwrap();
         assert!(changes.canceled);
         assert_eq!(changes.cancel_reason, "why");
-        let sent: Vec<_> = changes.events.into_iter().map(|event| sent_at(event).unwrap()).collect();
+        let sent: Vec<_> =
+            changes.events.into_iter().map(|event| PartialEvent::decode(event).unwrap().sent_at()).collect();
         assert_eq!(sent, [Some(Duration::from_nanos(256)), None]);
+    }
+
+    #[test]
+    fn an_event_needs_the_next_revision_and_the_previous_version() {
+        let kv = |version| KeyValue { mod_revision: 8, version, ..Default::default() };
+        let check = |previous: Option<i64>, last_revision| {
+            let event = Event { kv: Some(kv(3)), prev_kv: previous.map(kv), ..Default::default() };
+            PartialEvent::decode(event.encode_to_vec().as_slice()).unwrap().check_follows(last_revision).ok()
+        };
+
+        assert_eq!(check(Some(2), None), Some(8));
+        assert_eq!(check(Some(2), Some(7)), Some(8));
+        assert_eq!(check(Some(2), Some(6)), None);
+        assert_eq!(check(Some(2), Some(8)), None);
+        assert_eq!(check(Some(1), Some(7)), None);
+        assert_eq!(check(None, Some(7)), None);
     }
 }
