@@ -195,7 +195,7 @@ struct CompareArgs {
     /// Number of interleaved rounds per scenario.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Scenarios to run, comma separated. The default is all except those with large stores or volumes.
+    /// Scenarios to run, comma separated. The default is all except upkeep and those with large stores or volumes.
     #[arg(long, value_delimiter = ',')]
     scenario: Vec<Scenario>,
     /// Length of each measurement in seconds.
@@ -381,7 +381,7 @@ fn run_compare(args: CompareArgs) -> anyhow::Result<()> {
             true => Scenario::value_variants()
                 .iter()
                 .copied()
-                .filter(|scenario| !scenario.has_large_store() && !scenario.has_volumes())
+                .filter(|scenario| !scenario.runs_only_on_request())
                 .collect(),
             false => args.scenario,
         },

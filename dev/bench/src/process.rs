@@ -140,18 +140,34 @@ impl Server {
         port: u16,
         member_port: u16,
     ) -> anyhow::Result<Self> {
+        let endpoint = format!("https://127.0.0.1:{member_port}");
+        let args: [[&str; 2]; 6] = [
+            ["--endpoints", &endpoint],
+            ["--cacert", &files.trusted_ca_file],
+            ["--cert", &files.cert_file],
+            ["--key", &files.key_file],
+            ["--cert-file", &files.cert_file],
+            ["--key-file", &files.key_file],
+        ];
+        Self::start_forwarder(member, "grpc-proxy", port, args.as_flattened())
+    }
+
+    /// Starts the `gateway` or the `grpc-proxy` of the member's binary on `port`, without waiting for it.
+    pub(crate) fn start_forwarder(
+        member: &ServerPlan,
+        kind: &str,
+        port: u16,
+        args: &[&str],
+    ) -> anyhow::Result<Self> {
         require_free_port(port)?;
-        let log_file = member.log_file.with_extension("proxy.log");
+        let log_file = member.log_file.with_extension(format!("{kind}.log"));
         let log = File::create(&log_file)?;
         let authority = format!("127.0.0.1:{port}");
 
         let mut command = Command::new(&member.program);
         command
-            .args(["grpc-proxy", "start", "--listen-addr", &authority])
-            .args(["--endpoints", &format!("https://127.0.0.1:{member_port}")])
-            .args(["--cacert", &files.trusted_ca_file])
-            .args(["--cert", &files.cert_file, "--key", &files.key_file])
-            .args(["--cert-file", &files.cert_file, "--key-file", &files.key_file])
+            .args([kind, "start", "--listen-addr", &authority])
+            .args(args)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);

@@ -28,7 +28,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
         let client = Client::connect(&servers[0].authority).await?;
         let revision = write_and_delete(&client).await?;
 
-        let compaction = Cost::of(&servers, compact(&client, revision)).await?;
+        let compaction = Cost::of(&servers, client.compact_physically(revision)).await?;
         let puts = Cost::of(&servers, put_large_values(&client)).await?;
         client.commit_database().await?;
         let gets = Cost::of(&servers, get_large_values(&client)).await?;
@@ -63,11 +63,6 @@ async fn write_and_delete(client: &Client<'_>) -> anyhow::Result<i64> {
     client.call::<pb::DeleteRangeResponse>("KV/DeleteRange", &all).await?;
     client.commit_database().await?;
     client.revision().await
-}
-
-async fn compact(client: &Client<'_>, revision: i64) -> anyhow::Result<()> {
-    let request = pb::CompactionRequest { revision, physical: true };
-    client.call::<pb::CompactionResponse>("KV/Compact", &request).await.map(drop)
 }
 
 async fn put_large_values(client: &Client<'_>) -> anyhow::Result<()> {

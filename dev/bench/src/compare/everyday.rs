@@ -78,7 +78,7 @@ pub(super) fn prepare(servers: &[Server], window: Duration) -> anyhow::Result<Lo
 }
 
 /// The added flags replace the plain peer URLs, because the last flag takes effect.
-fn with_peer_tls(mut plan: ServerPlan) -> ServerPlan {
+pub(super) fn with_peer_tls(mut plan: ServerPlan) -> ServerPlan {
     let url = format!("https://127.0.0.1:{}", plan.peer_port);
     plan.initial_cluster = plan.initial_cluster.replace("http://", "https://");
     plan.extra_args.extend([

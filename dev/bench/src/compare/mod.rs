@@ -12,10 +12,12 @@ mod cluster;
 mod cost;
 mod everyday;
 mod failover;
+mod first_put;
 mod json;
 mod large;
 mod link;
 mod memory;
+mod operations;
 mod production;
 mod resume;
 mod returning;
@@ -25,6 +27,7 @@ mod slow_disk;
 mod small;
 mod start;
 pub mod table;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -149,11 +152,31 @@ pub enum Scenario {
     /// 4,000 puts of 256 bytes and 1,500 puts of 10 kB per second, on a limited volume whose fsyncs are not delayed.
     /// If a server cannot keep up, lower --load.
     VolumeLimit,
+    /// The time from the start of a new cluster to its first put: one member, one with peer port 0, and three.
+    FirstPut,
+    /// Hashes, paginated lists beside writes, get --hex, /metrics, and traffic through the gateway and the grpc-proxy.
+    Operations,
+    /// A compaction, and 100,000 leases that expire together: their duration, and the p99 of puts before and meanwhile.
+    Upkeep,
+    /// The same on a cloud volume. Needs root, --tls and --separate-http-port.
+    VolumeUpkeep,
+    /// etcd's benchmark in kubernetes/perf-tests: 150,000 pods on one member, and 1,000 puts per second times --load.
+    Pods,
+    /// 10,000 updates per second of 100,000 node leases on three members, with watches, lists and counts. Needs --tls
+    /// and --separate-http-port.
+    Nodes,
+    /// 100,000 updates per second of a million node leases on one member.
+    MillionNodes,
 }
 
 impl Scenario {
-    /// Returns whether the scenario needs many gigabytes, and so runs only on request.
-    pub fn has_large_store(self) -> bool {
+    /// Returns whether the scenario is left out by default, because of its duration or its needs.
+    pub fn runs_only_on_request(self) -> bool {
+        self.has_large_store() || self.has_volumes() || self == Self::Upkeep
+    }
+
+    /// Returns whether the scenario needs many gigabytes.
+    fn has_large_store(self) -> bool {
         matches!(
             self,
             Self::LargeObjects
@@ -161,11 +184,14 @@ impl Scenario {
                 | Self::SnapshotRestore
                 | Self::BackupRestore
                 | Self::Replace
+                | Self::Pods
+                | Self::Nodes
+                | Self::MillionNodes
         )
     }
 
-    /// Returns whether the scenario mounts volumes, and so runs only on request.
-    pub fn has_volumes(self) -> bool {
+    /// Returns whether the scenario mounts volumes.
+    fn has_volumes(self) -> bool {
         matches!(
             self,
             Self::Production
@@ -173,6 +199,7 @@ impl Scenario {
                 | Self::Volume
                 | Self::VolumeBytes
                 | Self::VolumeLimit
+                | Self::VolumeUpkeep
                 | Self::Soak
         )
     }
@@ -194,7 +221,11 @@ impl Scenario {
             Self::Returning | Self::ReturningProxied | Self::ReturningUsers if !plan.tls => {
                 Some("it needs --tls".to_owned())
             }
-            Self::WholeStore if plan.tls => Some("it does not support --tls".to_owned()),
+            Self::WholeStore | Self::Operations if plan.tls => Some("it does not support --tls".to_owned()),
+            Self::Nodes if !plan.tls || !plan.separate_http_port => {
+                Some("it needs --tls and --separate-http-port".to_owned())
+            }
+            Self::Pods | Self::Nodes | Self::MillionNodes => None,
             Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
             _ if self.has_volumes() => production::obstacle(plan),
             _ if plan.tls && self.has_large_store() => Some("it does not support --tls".to_owned()),
@@ -275,7 +306,7 @@ pub struct Results {
     /// The figures of the scenarios with large stores.
     #[serde(default)]
     pub scale: BTreeMap<Placement, Vec<ScaleRow>>,
-    /// Why any of those scenarios did not complete, and which figures of the soak were not flat.
+    /// Why any of those scenarios did not complete, which figures of the soak were not flat, and whether hashes differed.
     #[serde(default)]
     pub failures: Vec<String>,
 }
@@ -311,7 +342,7 @@ pub fn median(values: &[f64]) -> Option<f64> {
 pub fn run(plan: &ComparePlan) -> anyhow::Result<Results> {
     ensure!(plan.rounds > 0, "at least one round is needed");
     // These run only on request, so a skipped one must not look like a success.
-    for scenario in plan.scenarios.iter().filter(|it| it.has_volumes() || it.has_large_store()) {
+    for scenario in plan.scenarios.iter().filter(|it| it.runs_only_on_request()) {
         if let Some(reason) = scenario.obstacle(plan) {
             bail!("cannot run the scenario {}: {reason}", scenario.name());
         }
@@ -372,6 +403,7 @@ impl Bench<'_> {
             _ if scenario.has_large_store() => return scale::run(self, scenario, &name, results),
             _ if scenario.has_volumes() => return production::run(self, scenario, &name, results),
             Scenario::Start => return start::run(self, results),
+            Scenario::Operations => return operations::run(self, &name, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
             _ => None,
         };
@@ -387,6 +419,8 @@ impl Bench<'_> {
             None if scenario == Scenario::MemoryBurst => memory::bursts(self, which),
             None if scenario == Scenario::MemoryCluster => memory::steady_writes(self, which),
             None if scenario == Scenario::Everyday => everyday::round(self, which),
+            None if scenario == Scenario::FirstPut => first_put::round(self, which),
+            None if scenario == Scenario::Upkeep => upkeep::round(self, which),
             None if scenario == Scenario::Json => json::round(self, which),
             None if scenario == Scenario::WatchResume => resume::round(self, which),
             None if scenario == Scenario::WholeStore => scale::whole_store::round(self, which),

@@ -302,6 +302,49 @@ fn bulk_rows() -> Vec<Row> {
     ]
 }
 
+fn operation_rows() -> Vec<Row> {
+    let with_goal =
+        |what, metric, unit, goal| row(what, metric, unit, [goal, Goal::None], [goal, Goal::None]);
+    let half = |what, metric| with_goal(what, metric, "ms", Goal::AtMost(0.5));
+    let p99 = |what, metric| with_goal(what, metric, "µs", Goal::None);
+    let factor = |what, metric| with_goal(what, metric, "× before", Goal::Absolute(2.0));
+    vec![
+        with_goal("start to first put: one member", "first_put.single_ms", "ms", Goal::None),
+        half("start to first put: one member with peer port 0", "first_put.any_port_ms"),
+        half("start to first put: three members", "first_put.cluster_ms"),
+        half("10 × HashKV of 200,000 revisions: CPU", "hash_kv.cpu_ms"),
+        half("10 × Hash of 200,000 revisions: CPU", "hash.cpu_ms"),
+        half("paginated list of 100,000 keys beside writes", "pages.ms"),
+        half("paginated list of 100,000 keys beside writes: CPU", "pages.cpu_ms"),
+        half("20 such lists at once", "many_pages.ms"),
+        half("20 such lists at once: CPU", "many_pages.cpu_ms"),
+        half("get --hex of 100,000 keys: CPU, with the member", "hex.cpu_ms"),
+        half("200 × /metrics: CPU", "metrics.cpu_ms"),
+        half("200 × /metrics with gzip: CPU", "metrics.gzip_cpu_ms"),
+        half("gateway, 10 lists of 20 MB: its CPU", "gateway.lists_cpu_ms"),
+        half("gateway, 50 puts of 1 MB: its CPU", "gateway.puts_cpu_ms"),
+        half("grpc-proxy, 10 lists of 20 MB: its CPU", "proxy.lists_cpu_ms"),
+        half("grpc-proxy, a watch replays 20,000 events: its CPU", "proxy.replay_cpu_ms"),
+        half("grpc-proxy, 3,000 new watches with one event each: its CPU", "proxy.watches_cpu_ms"),
+        with_goal("physical compaction: duration", "compact.ms", "ms", Goal::AtMost(0.25)),
+        p99("physical compaction: put p99 before", "compact.before_us"),
+        p99("physical compaction: put p99 during", "compact.during_us"),
+        factor("physical compaction: put p99 during", "compact.factor"),
+        with_goal("lease expiry: duration", "expire.ms", "ms", Goal::Absolute(10_000.0)),
+        p99("lease expiry: put p99 before", "expire.before_us"),
+        p99("lease expiry: put p99 during", "expire.during_us"),
+        factor("lease expiry: put p99 during", "expire.factor"),
+        with_goal("volume, physical compaction: duration", "volume.compact_ms", "ms", Goal::AtMost(0.25)),
+        p99("volume, physical compaction: put p99 before", "volume.compact_before_us"),
+        p99("volume, physical compaction: put p99 during", "volume.compact_during_us"),
+        factor("volume, physical compaction: put p99 during", "volume.compact_factor"),
+        with_goal("volume, lease expiry: duration", "volume.expire_ms", "ms", Goal::Absolute(10_000.0)),
+        p99("volume, lease expiry: put p99 before", "volume.expire_before_us"),
+        p99("volume, lease expiry: put p99 during", "volume.expire_during_us"),
+        factor("volume, lease expiry: put p99 during", "volume.expire_factor"),
+    ]
+}
+
 fn production_rows() -> Vec<Row> {
     let with_goal =
         |what, metric, unit, goal| row(what, metric, unit, [goal, Goal::None], [goal, Goal::None]);
@@ -378,8 +421,14 @@ pub fn render(runs: &[Results]) -> String {
     let mut notes = String::new();
     for results in runs {
         for &placement in results.values.keys() {
-            let groups =
-                [everyday_rows(), rows(results.sync_us), bulk_rows(), production_rows(), returning_rows()];
+            let groups = [
+                everyday_rows(),
+                rows(results.sync_us),
+                bulk_rows(),
+                operation_rows(),
+                production_rows(),
+                returning_rows(),
+            ];
             for row in groups.into_iter().flatten() {
                 let Some(values) = results.medians(placement, row.metric) else { continue };
                 let what = format!("{}{}", row_prefix(results), row.what);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use self::members::Members;
 use self::volume::Volume;
-use super::{Bench, ComparePlan, Figures, Results, Scenario, everyday};
+use super::{Bench, ComparePlan, Figures, Results, Scenario, everyday, upkeep};
 use crate::load::LoadPlan;
 
 /// A rate of small puts that etcd sustains too.
@@ -32,7 +32,10 @@ pub(super) fn run(
     name: &str,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let count = if matches!(scenario, Scenario::Volume | Scenario::VolumeBytes | Scenario::VolumeLimit) {
+    let count = if matches!(
+        scenario,
+        Scenario::Volume | Scenario::VolumeBytes | Scenario::VolumeLimit | Scenario::VolumeUpkeep
+    ) {
         1
     } else {
         3
@@ -54,6 +57,9 @@ pub(super) fn run(
             Scenario::EverydayProduction => everyday_puts(&members, bench.plan.window),
             Scenario::Volume => small_puts(&members, &puts),
             Scenario::VolumeBytes => written_per_put(&members, &puts),
+            Scenario::VolumeUpkeep => {
+                upkeep::measure(bench, &members.servers[0].authority, upkeep::ON_VOLUME)
+            }
             _ => unreachable!("{scenario:?} does not use the production profile"),
         }
     })

@@ -117,9 +117,19 @@ impl Member {
 
 /// Runs the `etcdctl` or `etcdutl` that is beside the server's binary.
 pub(super) async fn run_tool(plan: &ServerPlan, tool: &str, args: &[&str]) -> anyhow::Result<()> {
+    run_tool_into(plan, tool, args, Stdio::null()).await
+}
+
+/// Like [`run_tool`], and keeps the tool's output.
+pub async fn run_tool_into(
+    plan: &ServerPlan,
+    tool: &str,
+    args: &[&str],
+    stdout: Stdio,
+) -> anyhow::Result<()> {
     let mut command = Command::new(plan.program.with_file_name(tool));
     command.args(args).env("ETCDCTL_ENDPOINTS", format!("127.0.0.1:{}", plan.client_port));
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped());
 
     let child = spawn_on(&mut command, &plan.cores)?;
     let output = tokio::task::spawn_blocking(|| child.wait_with_output()).await??;

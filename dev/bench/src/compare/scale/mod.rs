@@ -7,6 +7,7 @@ mod member;
 mod plain_log;
 mod recovery;
 mod steady;
+mod sustained;
 mod traffic;
 pub(super) mod whole_store;
 mod workload;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::member::run_tool_into;
 use self::workload::Workload;
 use super::{Bench, Results, Scenario};
 use crate::process::ServerPlan;
@@ -26,22 +28,24 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The options of the scenarios with large stores.
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Large stores and the soak")]
+#[command(next_help_heading = "Large stores, sustained loads and the soak")]
 #[non_exhaustive]
 pub struct ScaleSettings {
     /// Gigabytes of live values. The default is 15 for large-objects, 10 for many-objects, 0.5 for whole-store, and
     /// otherwise 7.
     #[arg(long)]
     store_gb: Option<f64>,
-    /// Multiplies the rate of updates, or the number of returning clients.
+    /// Multiplies the rate of updates, the number of returning clients, or the number of keys and leases in upkeep.
     #[arg(long, default_value_t = 1.0)]
     pub(super) load: f64,
-    /// Number of compactions. The default is 8 for large-objects, 6 for many-objects, and 24 for soak.
+    /// Number of compactions. The default is 8 for large-objects, 6 for many-objects, 24 for soak, and 4 for pods,
+    /// nodes and million-nodes.
     #[arg(long)]
     pub(super) cycles: Option<u32>,
-    /// Seconds between two compactions, and of writes in backup-restore.
-    #[arg(long, default_value_t = 300)]
-    cycle_seconds: u32,
+    /// Seconds between two compactions, and of writes in backup-restore. The default is 90 for pods, nodes and
+    /// million-nodes, and otherwise 300.
+    #[arg(long)]
+    cycle_seconds: Option<u32>,
     /// Run large-objects and many-objects in a cgroup with this many MiB. Needs root.
     #[arg(long)]
     cgroup_mib: Option<u64>,
@@ -55,7 +59,7 @@ pub struct ScaleSettings {
 
 impl ScaleSettings {
     pub(super) fn cycle(&self) -> Duration {
-        Duration::from_secs(self.cycle_seconds.into())
+        Duration::from_secs(self.cycle_seconds.unwrap_or(300).into())
     }
 }
 
@@ -132,6 +136,7 @@ impl Run<'_> {
             Scenario::SnapshotRestore => recovery::snapshot(self, large(7.0, 500.0)).await,
             Scenario::BackupRestore => recovery::backup(self, large(7.0, 500.0)).await,
             Scenario::Replace => recovery::replace(self, large(7.0, 500.0)).await,
+            Scenario::Pods | Scenario::Nodes | Scenario::MillionNodes => sustained::run(self, scenario).await,
             _ => unreachable!("{scenario:?} has no large store"),
         }
     }
