@@ -52,6 +52,10 @@ pub struct Proof {
 pub enum Unchecked {
     #[error("the archive has no record of the last upload, so a missing end would not be noticed")]
     End,
+    #[error(
+        "{0} of the archive's marks cannot be read, so a later change that only they record would not be noticed"
+    )]
+    Marks(usize),
     #[error("no second clock confirms the times in this part of the archive")]
     Clock,
     #[error(
@@ -109,6 +113,9 @@ pub fn prove(plan: &Plan, evidence: Evidence<'_>) -> Result<Proof, Box<Unproven>
         (Target::Newest, Some(catalog), _) if !replayed.is_some_and(|replayed| replayed.is_imported) => {
             let until = catalog.complete_until(plan.line);
             proof.unchecked.extend(until.is_none().then_some(Unchecked::End));
+            if catalog.unread_marks > 0 {
+                proof.unchecked.push(Unchecked::Marks(catalog.unread_marks));
+            }
 
             // The time of the last entry counts too, because the uploader renews its record only now and then. That of a
             // full backup does not, because a member that is cut off takes it without the latest writes.

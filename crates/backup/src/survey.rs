@@ -154,7 +154,7 @@ impl Store {
         }
 
         // All marks are read, because the times of their objects do not show their order, least of all in a copy.
-        // One that the storage refuses, as after a move to an archive tier, shows nothing, like a damaged one.
+        // The storage refuses one after a move to an archive tier. That must not prevent a restore.
         let read = |name| async move {
             match self.find_mark(name).await {
                 Err(error) if error.is_refusal() => Ok(None),
@@ -164,6 +164,8 @@ impl Store {
         let reads = Vec::from_iter(catalog.marks.iter().map(read));
         let found: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_MARKS).try_collect().await?;
         let mut marks = Vec::from_iter(found.into_iter().flatten().flatten());
+        catalog.unread_marks = catalog.marks.len() - marks.len();
+
         marks.sort_by_key(|mark| mark.index);
         catalog.newest_marks = marks.into_iter().map(|mark| (mark.line, mark)).collect();
         Ok(())

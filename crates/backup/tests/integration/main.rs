@@ -4,6 +4,7 @@ mod age;
 mod archive;
 mod chunks;
 mod clocks;
+mod evidence;
 mod replay;
 mod responses;
 mod store;
