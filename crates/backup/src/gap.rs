@@ -230,6 +230,9 @@ pub async fn survey_after_uploads(
     let mut catalog = survey().await?;
     let mut on_wait = Some(on_wait);
 
+    // One fast clock must not end the wait.
+    now = store.clock().map_or(now, |storage| storage.latest.min(now));
+
     for pause in UPLOAD_PAUSES {
         let Some((line, index, time)) = catalog.ahead_of_log() else { break };
         let may_upload = |record: &Renewal| !record.shipper.ended && record.shipper.shipped < index;
