@@ -91,10 +91,7 @@ impl Deletions {
         let by_uid = self.index_by(Deletion::uid);
         let services = self.index_by(|deletion| self.service_name(deletion, "/services/specs/"));
         // A WAL can show a deletion without the value, and so without the UID.
-        let without_value = self.index_by(|deletion| {
-            let object = self.scope.roots.locate(&deletion.key).filter(|_| !deletion.has_value())?;
-            Some((object.resource.to_owned(), object.namespace, object.name))
-        });
+        let without_value = self.index_by(|deletion| (!deletion.has_value()).then_some(&deletion.key[..]));
 
         let find = |deletion: &Deletion| {
             if deletion.grouping.is_bulk {
@@ -118,9 +115,9 @@ impl Deletions {
                     return indexes.iter().copied().rfind(is_cause);
                 }
 
-                let namespace = self.scope.roots.locate(&deletion.key)?.namespace;
-                let name = (format!("{}s", owner.kind.to_lowercase()), namespace, &*owner.name);
-                without_value.get(&name)?.iter().copied().filter(is_recent).rfind(is_cause)
+                let keys = owner.likely_keys(&self.scope.roots.locate(&deletion.key)?);
+                let indexes = keys.iter().find_map(|key| without_value.get(key.as_bytes()))?;
+                indexes.iter().copied().filter(is_recent).rfind(is_cause)
             });
             deleted.collect::<Option<Vec<_>>>()?.into_iter().max()
         };

@@ -191,11 +191,20 @@ fn deletions_form_incidents_as_in_any_other_source() {
 /// The Pods were taken for ordinary churn, because the UID of their owner is older than the WAL.
 #[test]
 fn an_owner_without_a_value_is_found_by_its_name() {
-    for (deleted, is_listed) in
-        [("replicasets/n/web", true), ("replicasets/m/web", false), ("jobs/n/web", false)]
-    {
+    for (api_version, kind, deleted, is_listed) in [
+        ("apps/v1", "ReplicaSet", "replicasets/n/web", true),
+        ("apps/v1", "ReplicaSet", "replicasets/m/web", false),
+        ("apps/v1", "ReplicaSet", "jobs/n/web", false),
+        ("networking.k8s.io/v1", "Ingress", "ingress/n/web", true),
+        ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies/n/web", true),
+        ("v1", "Service", "services/specs/n/web", true),
+        ("v1", "Node", "minions/web", true),
+        ("example.com/v1", "Proxy", "example.com/proxies/n/web", true),
+        ("example.com/v1", "Job", "jobs/n/web", false),
+    ] {
         let mut member = purged_member();
-        let owner = json!({ "kind": "ReplicaSet", "name": "web", "uid": "1", "controller": true });
+        let owner =
+            json!({ "apiVersion": api_version, "kind": kind, "name": "web", "uid": "1", "controller": true });
         let metadata = json!({ "uid": "2", "ownerReferences": [owner] });
         let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata }).to_string();
 
@@ -205,7 +214,7 @@ fn an_owner_without_a_value_is_found_by_its_name() {
 
         let found = member.search_wal();
         let mut listed = found.incidents.iter().flat_map(|incident| &incident.keys);
-        assert_eq!(listed.any(|key| key.ends_with(b"/web-a")), is_listed, "{deleted}");
+        assert_eq!(listed.any(|key| key.ends_with(b"/web-a")), is_listed, "{kind} {deleted}");
     }
 }
 
