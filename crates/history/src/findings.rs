@@ -1,6 +1,8 @@
 //! The result of a search, and the account of what it has not covered.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use bytes::Bytes;
 
 use crate::deletion::find_deletions;
 use crate::segment::{Entry, Reader};
@@ -134,6 +136,13 @@ impl Findings {
 
     pub fn is_empty(&self) -> bool {
         self.coverage.rows == 0 && self.incidents.is_empty()
+    }
+
+    /// Returns the missing keys that belong to no incident only because of another key in their folder.
+    pub fn withheld_candidates(&self) -> BTreeSet<&Bytes> {
+        let withheld = self.deletions.all.iter().filter(|one| one.is_withheld_for_rival());
+        let missing = withheld.filter(|one| one.request.matches_query && !self.journal.has_key(&one.key));
+        missing.map(|one| &one.key).collect()
     }
 
     pub fn has_deletion_under_way(&self) -> bool {

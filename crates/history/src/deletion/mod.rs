@@ -198,6 +198,12 @@ impl Deletion {
         self.before.is_lock || self.grouping.has_rival
     }
 
+    /// Returns whether the deletion would be part of an incident, were it not for another key in its folder.
+    pub(crate) fn is_withheld_for_rival(&self) -> bool {
+        let is_churn_itself = self.before.is_lock || self.request.has_expired;
+        self.grouping.is_churn && self.grouping.has_rival && !is_churn_itself
+    }
+
     pub fn seniority(&self) -> Seniority {
         let created = self.sequence_at(Position::of(self.before.created));
         Seniority { deleted: Reverse(self.sequence()), created }

@@ -26,6 +26,9 @@ const MAX_SELECTORS: usize = 200;
 const MAX_WAL_RECORD_INCIDENTS: usize = 20;
 const MAX_NUMBERS_PER_ROW: usize = 5;
 
+const WITHHELD_CANDIDATES: &str = "These deleted keys are not offered, because they may be candidates of an election \
+    whose winner stays deleted. Only if they decide no election, undo them with --exact-key. --keys lists all of them.";
+
 pub struct Report<'a> {
     pub findings: &'a Findings,
     pub timeline: Option<u64>,
@@ -169,7 +172,21 @@ impl Report<'_> {
             Suggestion::Undo { .. } => None,
         });
         let counts = counts.map(|(count, what)| format!("{what}: {}.", count_keys(count)));
-        warnings.iter().map(|warning| format!("Warning: {warning}")).chain(counts).chain(withheld).collect()
+        let warnings = warnings.iter().map(|warning| format!("Warning: {warning}"));
+        warnings.chain(counts).chain(self.candidates_note()).chain(withheld).collect()
+    }
+
+    /// Names the keys that count as churn although they may be plain registrations, which an accident has deleted.
+    fn candidates_note(&self) -> Option<String> {
+        let keys = self.findings.withheld_candidates();
+        if keys.is_empty() {
+            return None;
+        }
+
+        let mut lines = vec![WITHHELD_CANDIDATES.to_owned()];
+        lines.extend(self.findings.deletions.scope.describe(keys.iter().copied()));
+        lines.extend(keys.iter().filter(|_| self.lists_keys).map(|key| format!("  {}", escaped(key))));
+        Some(lines.join("\n    "))
     }
 
     fn command(&self, mode: &str, selection: &Selection, revisions: Option<Revisions>) -> Option<String> {

@@ -258,6 +258,22 @@ fn a_waiting_candidate_does_not_return_without_the_winner() -> anyhow::Result<()
     Ok(())
 }
 
+/// A search once counted all these keys as ordinary churn, and named neither them nor a way to restore them.
+#[test]
+fn a_search_names_the_registrations_that_it_takes_for_candidates() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(&member, "put a/n/master-1 one --lease=abc; put a/n/worker-1 two --lease=def; del a/ --prefix")?;
+
+    let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
+    assert_has(&found, "undo them with --exact-key");
+    assert_has(&found, "1 in a/: n/worker-1");
+    assert_eq!(commands(&found), [""; 0]);
+
+    expect(&member, 0, &commands(&search(&member, 0, "undo --exact-key=a/n/worker-1 --dry-run")?)[0])?;
+    assert_eq!(values(&member)?, "a/n/worker-1 two");
+    Ok(())
+}
+
 #[test]
 fn a_single_candidate_returns_only_if_it_was_the_winner() -> anyhow::Result<()> {
     let member = member_with_leases()?;
