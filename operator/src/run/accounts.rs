@@ -230,6 +230,11 @@ pub(super) async fn settle(
         // Clients are admitted next, and later nothing shows that these passwords were restored.
         if has_restored_passwords {
             replace_passwords(client, &passwords).await?;
+
+            // Authentication cannot be enabled yet, and until then every client would have root's access.
+            if !client.call(pb::AuthStatusRequest {}).await.map_err(failed)?.enabled {
+                return Err(Missing::Problem(problem));
+            }
         }
         return Ok(AccountsOutcome::Incomplete(problem));
     }

@@ -24,6 +24,7 @@ struct Data {
     users: Users,
     roles: BTreeSet<String>,
     passwords: BTreeMap<String, String>,
+    is_auth_enabled: bool,
 }
 
 fn answer(data: &mut Data, method: &str, request: &[u8]) -> Answer {
@@ -32,6 +33,11 @@ fn answer(data: &mut Data, method: &str, request: &[u8]) -> Answer {
     match method {
         "RoleGet" if !data.roles.contains(&role()) => {
             return Err((REFUSED, "etcdserver: role name not found"));
+        }
+        "AuthEnable" => data.is_auth_enabled = true,
+        "AuthStatus" => {
+            let status = pb::AuthStatusResponse { enabled: data.is_auth_enabled, ..Default::default() };
+            return Ok(status.encode_to_vec());
         }
         "RoleAdd" => drop(data.roles.insert(role())),
         "RoleDelete" => {
@@ -529,4 +535,18 @@ async fn a_new_cluster_that_needs_the_password_of_root_replaces_only_the_others(
     assert_eq!(others, ["new", "old"]);
     assert!(!cluster.backup().passwords.contains_key("added"));
     assert!(!cluster.member.calls()[earlier_calls..].contains(&"AuthEnable".to_owned()));
+}
+
+/// Without a password for root, clients were once admitted although the restored data needed no login.
+#[tokio::test]
+async fn restored_data_without_authentication_waits_for_the_secret_of_root() {
+    let cluster = Cluster::restored_without_secret_of_root(Login::Password).await;
+    cluster.data.lock().unwrap().is_auth_enabled = false;
+
+    assert!(!cluster.admits_clients().await);
+
+    cluster.set_secrets("new");
+    cluster.settle().await;
+    assert!(cluster.admits_clients().await);
+    assert!(cluster.backup().is_auth_enabled);
 }
