@@ -40,9 +40,13 @@ impl Scope {
         self.selects(key) || self.roots.locate(key).is_some_and(is_contained) || self.may_be_rival(key)
     }
 
-    /// Returns whether the key shares its folder with a single selected key. Both may be candidates of one election.
+    /// Returns whether the key is in a folder of which only a part is selected. Its keys may be candidates of one election.
     pub fn may_be_rival(&self, key: &[u8]) -> bool {
-        let shares_folder = |selector: &Selector| matches!(selector, Selector::Single(single) if folder(single) == folder(key));
+        let shares_folder = |selector: &Selector| match selector {
+            Selector::Single(single) => folder(single) == folder(key),
+            Selector::Prefix(prefix) => folder(prefix) == folder(key) && prefix != folder(key),
+            Selector::Key(_) | Selector::Namespace(_) => false,
+        };
         self.follows_rivals && self.roots.locate(key).is_none() && self.selection.0.iter().any(shares_folder)
     }
 

@@ -279,8 +279,11 @@ fn a_single_candidate_returns_only_if_it_was_the_winner() -> anyhow::Result<()> 
     let member = member_with_leases()?;
     run_all(&member, "put a/q/x one --lease=abc; put a/q/y two --lease=def; del a/ --prefix")?;
 
-    assert_eq!(commands(&search(&member, 0, "undo a/q/y --dry-run")?), [""; 0]);
-    assert_has(&expect(&member, 2, "undo a/q/y --deletes-only --revisions=4 --yes")?, "1 in a/: q/y");
+    for loser in ["a/q/y", "--prefix=a/q/y"] {
+        assert_eq!(commands(&search(&member, 0, &format!("undo {loser} --dry-run"))?), [""; 0]);
+        let undo = format!("undo {loser} --deletes-only --revisions=4 --yes");
+        assert_has(&expect(&member, 2, &undo)?, "1 in a/: q/y");
+    }
     expect(&member, 0, &commands(&search(&member, 0, "undo a/q/x --dry-run")?)[0])?;
     assert_eq!(candidates(&member)?, "x");
     Ok(())
