@@ -405,6 +405,13 @@ impl Attempt<'_> {
                 return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours: own_cluster });
             }
         };
+
+        // Another cluster has continued the parent timeline. This member may have been restored for that cluster, and be
+        // unable to join it. Its old data must not become the default once that cluster stops.
+        if parent.line < self.newest() && self.situation.waits_for_peers && !self.situation.has_quorum {
+            return Err(AttachError::Behind);
+        }
+
         // Refuse if a cluster still uploads to the parent timeline or to a newer one. Salvaged data may come from any.
         let oldest_parent = if self.is_salvaged { 0 } else { parent.line };
         match claim::is_shipped(self.store, &self.catalog, oldest_parent).await? {
@@ -753,6 +760,30 @@ mod tests {
         assert_eq!(attach_as(&store, &restored(&manifest.archive), Known::Gone).await.unwrap().line, 4);
         let line: Line = records::read(&store.get(&Name::Line(4)).await.unwrap()).unwrap();
         assert_eq!((line.cluster, line.parent), (ClusterId(8), Some(parent)));
+    }
+
+    /// A late member was restored with another token than its cluster, which has stopped since.
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_restored_cluster_begins_its_timeline_without_a_quorum() {
+        let store = backed_up().await;
+        let manifest: Manifest = records::read(&store.get(&Name::Manifest).await.unwrap()).unwrap();
+        let parent = Parent { line: 1, index: 5, revision: 4, raised_by: Some(0) };
+        let restored = |cluster| Own {
+            origin: Some(Origin { archive: manifest.archive.clone(), parent }),
+            ..own(cluster)
+        };
+        let joined = Situation { waits_for_peers: true, ..NEW };
+        let alone = Situation { has_quorum: false, ..joined };
+
+        let first = attach_with(&store, &restored(8), alone, &mut |_| Known::Gone, &mut || 78).await;
+        assert_eq!(first.unwrap().line, 2);
+        back_up(&store, 2, 9).await;
+
+        let late = attach_with(&store, &restored(9), alone, &mut |_| Known::Gone, &mut || 79).await;
+        assert!(matches!(late, Err(AttachError::Behind)), "{late:?}");
+
+        let second = attach_with(&store, &restored(9), joined, &mut |_| Known::Gone, &mut || 80).await;
+        assert_eq!(second.unwrap().line, 3);
     }
 
     /// A test cluster that was restored with the production cluster's settings must not supersede it.
