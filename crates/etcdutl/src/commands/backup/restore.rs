@@ -158,7 +158,8 @@ fn check_source(store: &Store, catalog: &Catalog, timeline: u64, may_grow: bool)
         return Err(Reason::StillRunning.with(
             "a cluster still uploads to this archive. The archive grows between one restore and the next, so each \
              restored member would get different data. Stop that cluster first, or give all members a point in the \
-             past with --to-revision, --to-time or --to-mark",
+             past with --to-revision, --to-time or --to-mark. If this member is to join a restored cluster that \
+             already runs, pass the --initial-cluster and the --initial-cluster-token of the running members instead",
         ));
     }
     Ok(())

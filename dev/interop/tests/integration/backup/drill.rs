@@ -321,6 +321,9 @@ fn a_late_member_is_told_how_the_running_ones_were_restored() -> anyhow::Result<
         ensure!(refused.to_string().contains(&advice), "{flags}: {refused}");
     }
 
+    let refused = restore("--initial-cluster-token=another").err().context("the archive still grows")?;
+    ensure!(refused.to_string().contains("--initial-cluster-token of the running members"), "{refused}");
+
     restore(&advice)?;
     late.run()?;
     ensure!(run(late, &["get", "key", "--print-value-only"])? == "value\n");
