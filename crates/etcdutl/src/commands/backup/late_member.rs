@@ -149,7 +149,8 @@ impl RunningMembers {
         refusal(&format!(
             "members of this cluster are already running, and this member would get different data. If this member \
              has not run since the cluster was restored, replace the flags for the point and the bump by those of the \
-             running members: --timeline={line} --to-revision={revision} {flags}. If it has run since then, use"
+             running members: --timeline={line} --to-revision={revision} {flags}. If they were restored with an \
+             --initial-cluster-token, pass the same one. If this member has run since then, use"
         ))
     }
 }
@@ -190,6 +191,7 @@ mod tests {
             ("restored-500", Some(500), None, 500, "matches"),
             ("restored-500", Some(500), None, 700, bump),
             ("restored-500", Some(500), Some("trial"), 700, "other cluster"),
+            ("given", Some(500), Some("given"), 700, "--initial-cluster-token, pass the same one"),
             (DEFAULT, Some(500), None, 500, bump_and_token),
             (DEFAULT, Some(500), None, 700, bump_and_token),
             (DEFAULT, Some(500), Some(DEFAULT), 500, "matches"),
