@@ -65,8 +65,8 @@ pub struct Catalog {
     /// The mark with the highest index of each timeline, after
     /// [`Store::read_further_signs`](crate::store::Store::read_further_signs).
     pub(crate) newest_marks: BTreeMap<u64, Mark>,
-    /// The number of listed marks that `newest_marks` does not consider, because they are damaged, refused or gone.
-    pub(crate) unread_marks: usize,
+    /// The listed marks that `newest_marks` does not consider, because they are damaged, refused or gone.
+    pub unread_marks: Vec<MarkName>,
     /// Whether the caller expects no further uploads. A [proof](crate::proof) then tolerates the usual loss.
     pub has_stopped_growing: bool,
     /// Whether the archive has a manifest.

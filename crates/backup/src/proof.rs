@@ -113,8 +113,8 @@ pub fn prove(plan: &Plan, evidence: Evidence<'_>) -> Result<Proof, Box<Unproven>
         (Target::Newest, Some(catalog), _) if !replayed.is_some_and(|replayed| replayed.is_imported) => {
             let until = catalog.complete_until(plan.line);
             proof.unchecked.extend(until.is_none().then_some(Unchecked::End));
-            if catalog.unread_marks > 0 {
-                proof.unchecked.push(Unchecked::Marks(catalog.unread_marks));
+            if !catalog.unread_marks.is_empty() {
+                proof.unchecked.push(Unchecked::Marks(catalog.unread_marks.len()));
             }
 
             // The time of the last entry counts too, because the uploader renews its record only now and then. That of a

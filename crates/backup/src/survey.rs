@@ -157,15 +157,17 @@ impl Store {
         // The storage refuses one after a move to an archive tier. That must not prevent a restore.
         let read = |name| async move {
             match self.find_mark(name).await {
-                Err(error) if error.is_refusal() => Ok(None),
-                found => found,
+                Err(error) if error.is_refusal() || error.is_in_archive_tier() => Ok(None),
+                found => found.map(|mark| mark.and_then(Result::ok)),
             }
         };
         let reads = Vec::from_iter(catalog.marks.iter().map(read));
-        let found: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_MARKS).try_collect().await?;
-        let mut marks = Vec::from_iter(found.into_iter().flatten().flatten());
-        catalog.unread_marks = catalog.marks.len() - marks.len();
+        let found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_MARKS).try_collect().await?;
 
+        let unread = catalog.marks.iter().zip(&found).filter(|(_, mark)| mark.is_none());
+        catalog.unread_marks = unread.map(|(name, _)| name.clone()).collect();
+
+        let mut marks = Vec::from_iter(found.into_iter().flatten());
         marks.sort_by_key(|mark| mark.index);
         catalog.newest_marks = marks.into_iter().map(|mark| (mark.line, mark)).collect();
         Ok(())

@@ -51,6 +51,11 @@ impl StoreError {
         [409, 429, 503].into_iter().any(has_status) || TRANSIENT_CODES.into_iter().any(has_code)
     }
 
+    /// Whether Azure has moved the object to its archive tier. S3 reports that as a [refusal](Self::is_refusal).
+    pub(crate) fn is_in_archive_tier(&self) -> bool {
+        self.cause.to_string().contains("(BlobArchived")
+    }
+
     /// Whether the server rejected the credentials or denied access. Retrying does not help then.
     pub fn is_refusal(&self) -> bool {
         matches!(*self.cause, Cause::Request(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }))

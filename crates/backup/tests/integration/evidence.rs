@@ -49,7 +49,11 @@ async fn a_mark_that_cannot_be_read_is_reported_as_not_checked() {
     let refusal = verdict(Fault::None).await.unwrap_err().to_string();
     assert!(refusal.contains("has a mark at revision 20"), "{refusal}");
 
-    for reply in [Fault::Status(403, "InvalidObjectState"), Fault::Status(404, "NoSuchKey")] {
+    for reply in [
+        Fault::Status(403, "InvalidObjectState"),
+        Fault::Status(404, "NoSuchKey"),
+        Fault::Status(409, "BlobArchived"),
+    ] {
         assert_eq!(verdict(reply).await, Ok(vec![Unchecked::Marks(1)]), "{reply:?}");
     }
 }

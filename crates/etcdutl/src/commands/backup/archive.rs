@@ -33,6 +33,7 @@ impl Archive {
         let archive = read().await?;
         let is_sound = archive.require_data().is_ok()
             && archive.catalog.has_manifest
+            && archive.catalog.unread_marks.is_empty()
             && archive.errors().is_empty()
             && archive.gaps().is_empty();
         if is_sound { Ok(archive) } else { read().await }

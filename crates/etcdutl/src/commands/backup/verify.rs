@@ -86,6 +86,13 @@ pub(super) async fn verify_archive(
         runs.extend(verify(store, &mut catalog, timeline, disk, dir, &mut notify).await?);
     }
 
+    // A restore of the latest state does without these marks, but a restore to one of them fails.
+    for name in &catalog.unread_marks {
+        if let Some(Err(error)) = store.find_mark(name).await? {
+            faults.push(Fault::DamagedObject { object: Name::Mark(name.clone()), cause: error.to_string() });
+        }
+    }
+
     faults.extend(faults_of_runs(&runs));
     faults.extend(archive.gaps().into_iter().map(Fault::Gap));
     faults.extend((!catalog.has_manifest).then_some(Fault::MissingManifest));

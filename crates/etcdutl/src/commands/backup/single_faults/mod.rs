@@ -224,6 +224,18 @@ fn no_single_fault_changes_a_verification() {
 }
 
 #[test]
+fn a_damaged_mark_fails_a_verification() {
+    crate::log::silence();
+    let mut objects = recorded::archive();
+    objects.insert("marks/first.json".to_owned(), Bytes::from_static(b"{"));
+    let server = Server::start(&objects);
+
+    let archive = block_on(Archive::read_after_uploads(server.with_fault(None)));
+    let outcome = archive.and_then(|archive| verify(&archive));
+    assert!(matches!(outcome, Ok(Outcome::Loss(faults)) if faults.contains("DamagedObject")));
+}
+
+#[test]
 fn no_single_fault_changes_a_copy() {
     let server = Server::start(&recorded::archive());
     let mut judged = BTreeMap::new();
