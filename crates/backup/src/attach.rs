@@ -57,8 +57,6 @@ pub struct Situation {
     /// What this member does if it cannot verify that the newest timeline belongs to its cluster. If true, it waits for
     /// the other members to choose the timeline.
     pub waits_for_peers: bool,
-    /// Whether an earlier attempt has failed with [`AttachError::Alive`].
-    pub has_met_other_cluster: bool,
 }
 
 /// The result of looking up archived entries in a member's Raft log.
@@ -168,12 +166,7 @@ pub async fn attach(
     known: &mut dyn FnMut(&Header) -> Known,
     random: &mut dyn FnMut() -> u64,
 ) -> Result<Attached, AttachError> {
-    let situation = Situation {
-        has_attached: true,
-        has_quorum: true,
-        waits_for_peers: false,
-        has_met_other_cluster: false,
-    };
+    let situation = Situation { has_attached: true, has_quorum: true, waits_for_peers: false };
     attach_with(store, own, situation, known, random).await
 }
 
@@ -413,10 +406,9 @@ impl Attempt<'_> {
             }
         };
 
-        // If another cluster has continued the parent timeline, this member may have been restored for that cluster, and
+        // A later timeline may be that of a restored cluster. This member may have been restored for that cluster, and
         // be unable to join it. Its old data must not become the default once that cluster stops.
-        let is_overtaken = parent.line < self.newest() || self.situation.has_met_other_cluster;
-        if is_overtaken && self.situation.waits_for_peers && !self.situation.has_quorum {
+        if self.newest() > 1 && self.situation.waits_for_peers && !self.situation.has_quorum {
             return Err(AttachError::Behind);
         }
 
@@ -559,12 +551,7 @@ mod tests {
         attach(store, own, &mut |_| known, &mut random).await
     }
 
-    const OLD: Situation = Situation {
-        has_attached: true,
-        has_quorum: true,
-        waits_for_peers: false,
-        has_met_other_cluster: false,
-    };
+    const OLD: Situation = Situation { has_attached: true, has_quorum: true, waits_for_peers: false };
     const NEW: Situation = Situation { has_attached: false, ..OLD };
 
     /// Attaches a member of cluster 7 whose Raft log matches the timelines in `lines`. For any other timeline, a new
@@ -788,16 +775,16 @@ mod tests {
         let joined = Situation { waits_for_peers: true, ..NEW };
         let alone = Situation { has_quorum: false, ..joined };
 
-        let outlasting = Situation { has_met_other_cluster: true, ..alone };
-        let stray = attach_with(&store, &restored(8), outlasting, &mut |_| Known::Gone, &mut || 77).await;
-        assert!(matches!(stray, Err(AttachError::Behind)), "{stray:?}");
-
         let first = attach_with(&store, &restored(8), alone, &mut |_| Known::Gone, &mut || 78).await;
         assert_eq!(first.unwrap().line, 2);
         back_up(&store, 2, 9).await;
 
-        let late = attach_with(&store, &restored(9), alone, &mut |_| Known::Gone, &mut || 79).await;
-        assert!(matches!(late, Err(AttachError::Behind)), "{late:?}");
+        for line in [1, 2] {
+            let origin = Origin { archive: manifest.archive.clone(), parent: Parent { line, ..parent } };
+            let late = Own { origin: Some(origin), ..own(9) };
+            let refused = attach_with(&store, &late, alone, &mut |_| Known::Gone, &mut || 79).await;
+            assert!(matches!(refused, Err(AttachError::Behind)), "from timeline {line}: {refused:?}");
+        }
 
         let second = attach_with(&store, &restored(9), joined, &mut |_| Known::Gone, &mut || 80).await;
         assert_eq!(second.unwrap().line, 3);
