@@ -73,7 +73,15 @@ pub(super) async fn verify_archive(
     archive.require_data()?;
     let Archive { store, catalog, timelines } = archive;
 
+    // A restore of the latest state does without these marks, but a restore to one of them fails.
     let mut faults = Vec::new();
+    for name in &catalog.unread_marks {
+        if let Some(Err(error)) = store.find_mark(name).await? {
+            let cause = format!("{error}. If you no longer need this mark, delete its object");
+            faults.push(Fault::DamagedObject { object: Name::Mark(name.clone()), cause });
+        }
+    }
+
     let mut notify = |event: Event<'_>| {
         if let Event::Damaged { object, error } = event {
             faults.push(Fault::DamagedObject { object: object.clone(), cause: error.to_string() });
@@ -84,13 +92,6 @@ pub(super) async fn verify_archive(
     for timeline in catalog.restorable_lines() {
         let mut catalog = catalog.clone();
         runs.extend(verify(store, &mut catalog, timeline, disk, dir, &mut notify).await?);
-    }
-
-    // A restore of the latest state does without these marks, but a restore to one of them fails.
-    for name in &catalog.unread_marks {
-        if let Some(Err(error)) = store.find_mark(name).await? {
-            faults.push(Fault::DamagedObject { object: Name::Mark(name.clone()), cause: error.to_string() });
-        }
     }
 
     faults.extend(faults_of_runs(&runs));
