@@ -140,7 +140,8 @@ impl Findings {
 
     /// Returns the missing keys that belong to no incident only because of another key in their folder.
     pub fn withheld_candidates(&self) -> BTreeSet<&Bytes> {
-        let withheld = self.deletions.all.iter().filter(|one| one.is_withheld_for_rival());
+        let withheld =
+            self.deletions.all.iter().filter(|one| one.is_withheld_for_rival(&self.deletions.scope));
         let missing = withheld.filter(|one| one.request.matches_query && !self.journal.has_key(&one.key));
         missing.map(|one| &one.key).collect()
     }

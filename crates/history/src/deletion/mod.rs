@@ -199,8 +199,8 @@ impl Deletion {
     }
 
     /// Returns whether the deletion would be part of an incident, were it not for another key in its folder.
-    pub(crate) fn is_withheld_for_rival(&self) -> bool {
-        let is_churn_itself = self.before.is_lock || self.request.has_expired;
+    pub(crate) fn is_withheld_for_rival(&self, scope: &Scope) -> bool {
+        let is_churn_itself = self.before.is_lock || (self.request.has_expired && !scope.includes_expired);
         self.grouping.is_churn && self.grouping.has_rival && !is_churn_itself
     }
 

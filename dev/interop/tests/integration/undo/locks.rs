@@ -275,6 +275,18 @@ fn a_search_names_the_registrations_that_it_takes_for_candidates() -> anyhow::Re
 }
 
 #[test]
+fn a_search_for_expired_keys_names_those_that_it_takes_for_candidates() -> anyhow::Result<()> {
+    let member = member_with_leases()?;
+    run_all(
+        &member,
+        "put a/n/web one --lease=abc; put a/n/db two --lease=def; lease revoke abc; del a/n/db",
+    )?;
+
+    assert_has(&search(&member, 0, "undo --prefix=a/n/w --without-leases --dry-run")?, "1 in a/: n/web");
+    Ok(())
+}
+
+#[test]
 fn a_single_candidate_returns_only_if_it_was_the_winner() -> anyhow::Result<()> {
     let member = member_with_leases()?;
     run_all(&member, "put a/q/x one --lease=abc; put a/q/y two --lease=def; del a/ --prefix")?;
