@@ -29,8 +29,7 @@ struct Target {
 pub fn start(words: &[String], flags: &Flags) -> ! {
     log_from(log::Level::Info);
     log::info!("Running: ", "args" => words);
-    // Forwarding a message takes less CPU time than waking another thread for it.
-    let runtime = match Builder::new_current_thread().enable_all().build() {
+    let runtime = match Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => fail(error),
     };
