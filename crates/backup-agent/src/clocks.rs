@@ -131,8 +131,12 @@ impl State {
         }
     }
 
+    /// A reading from before this clock's last step can show an error that the other clock no longer has. It counts only
+    /// if no reading contradicts it.
     fn is_own_confirmed(&self) -> bool {
-        self.others.iter().any(|other| other.offset.agrees_with(self.own))
+        let agrees = |other: &Other| other.offset.agrees_with(self.own);
+        let is_unanimous = self.others.iter().all(agrees);
+        self.others.iter().any(|other| agrees(other) && (is_unanimous || other.read_at >= self.last_step))
     }
 
     /// Returns the offset of the true time, and whether it is confirmed.
@@ -375,6 +379,16 @@ mod tests {
         member.hears(&[0, 0]);
         assert_eq!([member.after(1, 600), member.after(1, 0)], [(0, 0, true); 2]);
         assert!(member.1.disagreement().is_none() && !member.1.had_false_start());
+    }
+
+    #[test]
+    fn an_old_reading_of_a_wrong_clock_does_not_confirm_the_same_step() {
+        let member = Member::start(0);
+        member.hears(&[600, 0, 0]);
+        assert_eq!(member.after(1, 600), (0, 600, false));
+
+        member.hears(&[0, 0, 0]);
+        assert_eq!(member.after(1, 600), (0, 0, true));
     }
 
     #[test]
