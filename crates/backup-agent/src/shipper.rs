@@ -89,6 +89,8 @@ pub struct Shipping {
     pub backend: Backend,
     /// When this member began to wait for another member to choose the timeline.
     pub unverified_since: Option<Duration>,
+    /// See [`backup::attach::Situation::has_met_other_cluster`].
+    pub has_met_other_cluster: bool,
     pub wal_dir: PathBuf,
     /// When reading each of these WAL files first failed with EIO.
     pub first_media_errors: Mutex<BTreeMap<PathBuf, Duration>>,

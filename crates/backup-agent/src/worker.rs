@@ -179,6 +179,7 @@ impl Worker {
             rules: self.setup.rules,
             tap: self.tap,
             unverified_since: None,
+            has_met_other_cluster: false,
             wal_dir: self.setup.wal_dir,
             first_media_errors: Mutex::default(),
             reporter: self.reporter,

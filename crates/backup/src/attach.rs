@@ -57,6 +57,8 @@ pub struct Situation {
     /// What this member does if it cannot verify that the newest timeline belongs to its cluster. If true, it waits for
     /// the other members to choose the timeline.
     pub waits_for_peers: bool,
+    /// Whether an earlier attempt has failed with [`AttachError::Alive`].
+    pub has_met_other_cluster: bool,
 }
 
 /// The result of looking up archived entries in a member's Raft log.
@@ -166,7 +168,12 @@ pub async fn attach(
     known: &mut dyn FnMut(&Header) -> Known,
     random: &mut dyn FnMut() -> u64,
 ) -> Result<Attached, AttachError> {
-    let situation = Situation { has_attached: true, has_quorum: true, waits_for_peers: false };
+    let situation = Situation {
+        has_attached: true,
+        has_quorum: true,
+        waits_for_peers: false,
+        has_met_other_cluster: false,
+    };
     attach_with(store, own, situation, known, random).await
 }
 
@@ -406,9 +413,10 @@ impl Attempt<'_> {
             }
         };
 
-        // A later timeline may be that of a restored cluster. This member may have been restored for that cluster, and
-        // be unable to join it. Its old data must not become the default once that cluster stops.
-        if self.newest() > 1 && self.situation.waits_for_peers && !self.situation.has_quorum {
+        // This member may have been restored for a cluster that it cannot join: the restored one of a later timeline, or
+        // one that it has seen uploading. Its old data must not become the default once that cluster stops.
+        let may_be_stray = self.newest() > 1 || self.situation.has_met_other_cluster;
+        if may_be_stray && self.situation.waits_for_peers && !self.situation.has_quorum {
             return Err(AttachError::Behind);
         }
 
@@ -551,7 +559,12 @@ mod tests {
         attach(store, own, &mut |_| known, &mut random).await
     }
 
-    const OLD: Situation = Situation { has_attached: true, has_quorum: true, waits_for_peers: false };
+    const OLD: Situation = Situation {
+        has_attached: true,
+        has_quorum: true,
+        waits_for_peers: false,
+        has_met_other_cluster: false,
+    };
     const NEW: Situation = Situation { has_attached: false, ..OLD };
 
     /// Attaches a member of cluster 7 whose Raft log matches the timelines in `lines`. For any other timeline, a new
@@ -774,6 +787,10 @@ mod tests {
         };
         let joined = Situation { waits_for_peers: true, ..NEW };
         let alone = Situation { has_quorum: false, ..joined };
+
+        let outlasting = Situation { has_met_other_cluster: true, ..alone };
+        let stray = attach_with(&store, &restored(8), outlasting, &mut |_| Known::Gone, &mut || 77).await;
+        assert!(matches!(stray, Err(AttachError::Behind)), "{stray:?}");
 
         let first = attach_with(&store, &restored(8), alone, &mut |_| Known::Gone, &mut || 78).await;
         assert_eq!(first.unwrap().line, 2);

@@ -103,6 +103,7 @@ impl Shipping {
             has_quorum: contact.has_applied_all_before(started),
             waits_for_peers: self.host.members().len() > 1
                 && self.unverified_since.is_none_or(|since| now < since + PEER_TIMEOUT),
+            has_met_other_cluster: self.has_met_other_cluster,
         };
 
         // Unless an archived entry is missing, a member that is behind only lacks contact with a quorum.
@@ -141,7 +142,10 @@ impl Shipping {
                 self.unverified_since.get_or_insert(now);
                 Err(error.into())
             }
-            Err(error) => Err(error.into()),
+            Err(error) => {
+                self.has_met_other_cluster |= matches!(error, AttachError::Alive { .. });
+                Err(error.into())
+            }
         }
     }
 
