@@ -442,8 +442,12 @@ pub async fn is_any_shipped(
         let last_log = last_log(store, line, &record).await?;
         watched.push((line, epoch, record, last_log));
     }
-    for _ in 0..wait.as_millis().div_ceil(INTERVAL.as_millis()) {
-        tokio::time::sleep(INTERVAL + Duration::from_millis(100)).await;
+
+    while !wait.is_zero() {
+        let pause = wait.min(INTERVAL + Duration::from_millis(100));
+        tokio::time::sleep(pause).await;
+        wait -= pause;
+
         for (line, epoch, before, logged) in &watched {
             let newest = match read(store, *line, epoch + 1).await? {
                 None => read(store, *line, *epoch).await?,
@@ -718,7 +722,10 @@ mod tests {
         };
         let (is_running, ()) = tokio::join!(is_shipped(&store, &catalog, 1), renewal);
         assert!(is_running.unwrap());
+
+        let started = tokio::time::Instant::now();
         assert!(!is_shipped(&store, &catalog, 1).await.unwrap());
+        assert_eq!(started.elapsed().as_secs(), 36, "the watch ends when the record expires");
     }
 
     #[tokio::test]
