@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use backup::gap::Gap;
 use backup::layout::{FullName, Name};
+use backup::records::RecordError;
 use backup::restore::{Event, Restored};
 use backup::timeline::Unaccepted;
 use backup::verify::{Verification, verify};
@@ -76,10 +77,12 @@ pub(super) async fn verify_archive(
     // A restore of the latest state does without these marks, but a restore to one of them fails.
     let mut faults = Vec::new();
     for name in &catalog.unread_marks {
-        if let Some(Err(error)) = store.find_mark(name).await? {
-            let cause = format!("{error}. If you no longer need this mark, delete its object");
-            faults.push(Fault::DamagedObject { object: Name::Mark(name.clone()), cause });
-        }
+        let cause = match store.find_mark(name).await? {
+            None | Some(Ok(_)) => continue,
+            Some(Err(error @ RecordError::Newer { .. })) => error.to_string(),
+            Some(Err(error)) => format!("{error}. If you no longer need this mark, delete its object"),
+        };
+        faults.push(Fault::DamagedObject { object: Name::Mark(name.clone()), cause });
     }
 
     let mut notify = |event: Event<'_>| {
