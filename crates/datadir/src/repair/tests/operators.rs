@@ -59,7 +59,7 @@ fn new_root_password() -> Change {
         name: "root".into(),
         password: "new".into(),
         roles: vec!["root".into()],
-        options: None,
+        options: Some(proto::authpb::UserAddOptions { no_password: false }),
     };
     Change::put(BucketId::AuthUsers, &b"root"[..], root.encode_to_vec())
 }
@@ -94,6 +94,38 @@ fn a_replay_does_not_bring_back_an_old_password() {
     let disk = with_auth().stop();
     edit_offline(&disk, vec![new_root_password()]);
     assert_only_a_correction_works(Member::start(&disk).unwrap());
+}
+
+/// In a cluster or after a kill, `reset-root` leaves no record, and `etcdctl user passwd root` completes it.
+#[test]
+fn a_completed_reset_of_the_root_password_survives_a_repair() {
+    let disk = with_auth().stop();
+    edit_offline(&disk, vec![new_root_password()]);
+
+    let mut member = Member::restart(&disk);
+    let header = pb::RequestHeader { id: 1, username: "root".into(), auth_revision: AUTH_REVISION };
+    let change = pb::InternalUserChangePasswordRequest {
+        name: "root".into(),
+        hashed_password: "ZmluYWw=".into(),
+        ..Default::default()
+    };
+    member.request(pb::InternalRaftRequest {
+        header: Some(header),
+        auth_user_change_password: Some(change.into()),
+        ..Default::default()
+    });
+    let disk = member.stop();
+
+    // Two flipped bits cannot be corrected, so this needs a replay too.
+    let damage_page: fn(&SimDisk) = |disk| (0..2).for_each(|bit| damage_marked_value(disk, bit));
+    for damage in DESTRUCTIONS.into_iter().chain([damage_page]) {
+        let disk = disk.crash(Survival::Everything);
+        damage(&disk);
+
+        let repaired = Member::start(&disk).unwrap();
+        let password = repaired.parts.shared.auth().user("root").unwrap().password_hash.clone();
+        assert_eq!(password, "final");
+    }
 }
 
 #[test]
