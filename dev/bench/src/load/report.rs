@@ -48,8 +48,8 @@ impl Default for Samples {
 }
 
 fn new_histogram() -> Histogram<u64> {
-    // From one nanosecond to two minutes, with three significant digits.
-    Histogram::new_with_bounds(1, 120_000_000_000, 3).expect("constant bounds are valid")
+    // From one nanosecond to a day, with three significant digits. A backlog can grow for as long as a load runs.
+    Histogram::new_with_bounds(1, 86_400_000_000_000, 3).expect("constant bounds are valid")
 }
 
 impl Samples {
@@ -267,6 +267,15 @@ impl fmt::Display for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backlog_of_minutes_is_not_capped() {
+        let mut samples = Samples::default();
+        samples.record(Class::Put, Duration::from_secs(400));
+
+        let report = Report::new("x", Duration::from_secs(450), samples, 0, None);
+        assert_eq!((report.class("put").unwrap().p99_us / 1e6).round(), 400.0);
+    }
 
     #[test]
     fn merged_samples_keep_counts_and_the_first_error() {
