@@ -115,7 +115,7 @@ struct Rendezvous {
     barrier: Barrier,
     window: OnceLock<Window>,
     epoch: Instant,
-    /// Whether a load thread failed to write its keys.
+    /// Whether a thread failed to write its keys or to create its watches.
     failed: AtomicBool,
 }
 
@@ -180,9 +180,7 @@ pub(crate) fn run_beside<T: Send>(
     let window = shared_window(&rendezvous, plan);
     let (used, result) = std::thread::scope(|scope| {
         let other = scope.spawn(|| {
-            if !rendezvous.failed.load(Ordering::SeqCst) {
-                std::thread::sleep(window.start.saturating_duration_since(Instant::now()));
-            }
+            std::thread::sleep(window.start.saturating_duration_since(Instant::now()));
             other(window.end)
         });
         ((!plan.pids.is_empty()).then(|| measure_servers(&plan.pids, window)).transpose(), other.join())
@@ -202,9 +200,14 @@ pub(crate) fn run_beside<T: Send>(
     Ok((Report::new(&plan.workload.name(), length, samples, not_started, used?), result))
 }
 
+/// The window is empty if the preparation has failed, so that the error is reported at once.
 fn shared_window(rendezvous: &Rendezvous, plan: &LoadPlan) -> Window {
     *rendezvous.window.get_or_init(|| {
         let begin = Instant::now();
+        if rendezvous.failed.load(Ordering::SeqCst) {
+            return Window { begin, start: begin, end: begin };
+        }
+
         Window { begin, start: begin + plan.warmup, end: begin + plan.warmup + plan.duration }
     })
 }
@@ -257,6 +260,7 @@ fn watch_main(plan: &LoadPlan, rendezvous: &Rendezvous) -> anyhow::Result<Sample
     rendezvous.wait_for_keys();
     let has_failed = rendezvous.failed.load(Ordering::SeqCst);
     let opened = (!has_failed).then(|| open_watchers(plan, rendezvous.epoch));
+    rendezvous.failed.fetch_or(matches!(opened, Some(Err(_))), Ordering::SeqCst);
     rendezvous.wait_for_all();
     // `opened` is `None` if a load thread has failed. That load thread reports the error, so return no samples here.
     let Some((runtime, watchers)) = opened.transpose()? else { return Ok(Samples::default()) };
