@@ -308,6 +308,7 @@ fn operation_rows() -> Vec<Row> {
     let half = |what, metric| with_goal(what, metric, "ms", Goal::AtMost(0.5));
     let p99 = |what, metric| with_goal(what, metric, "µs", Goal::None);
     let factor = |what, metric| with_goal(what, metric, "× before", Goal::Absolute(2.0));
+    let failed = |what, metric| with_goal(what, metric, "", Goal::Absolute(0.0));
     vec![
         with_goal("start to first put: one member", "first_put.single_ms", "ms", Goal::None),
         half("start to first put: one member with peer port 0", "first_put.any_port_ms"),
@@ -330,18 +331,22 @@ fn operation_rows() -> Vec<Row> {
         p99("physical compaction: put p99 before", "compact.before_us"),
         p99("physical compaction: put p99 during", "compact.during_us"),
         factor("physical compaction: put p99 during", "compact.factor"),
+        failed("physical compaction: failed puts", "compact.failed"),
         with_goal("lease expiry: duration", "expire.ms", "ms", Goal::Absolute(10_000.0)),
         p99("lease expiry: put p99 before", "expire.before_us"),
         p99("lease expiry: put p99 during", "expire.during_us"),
         factor("lease expiry: put p99 during", "expire.factor"),
+        failed("lease expiry: failed puts", "expire.failed"),
         with_goal("volume, physical compaction: duration", "volume.compact_ms", "ms", Goal::AtMost(0.25)),
         p99("volume, physical compaction: put p99 before", "volume.compact_before_us"),
         p99("volume, physical compaction: put p99 during", "volume.compact_during_us"),
         factor("volume, physical compaction: put p99 during", "volume.compact_factor"),
+        failed("volume, physical compaction: failed puts", "volume.compact_failed"),
         with_goal("volume, lease expiry: duration", "volume.expire_ms", "ms", Goal::Absolute(10_000.0)),
         p99("volume, lease expiry: put p99 before", "volume.expire_before_us"),
         p99("volume, lease expiry: put p99 during", "volume.expire_during_us"),
         factor("volume, lease expiry: put p99 during", "volume.expire_factor"),
+        failed("volume, lease expiry: failed puts", "volume.expire_failed"),
     ]
 }
 

@@ -28,16 +28,29 @@ const PAUSE: Duration = Duration::from_secs(2);
 const PUTS_PER_SECOND: f64 = 1000.0;
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// For the compaction and then the expiry: the names of the duration, the p99 before, the p99 during, and their ratio.
-pub(super) type Metrics = [[Metric; 4]; 2];
+/// For the compaction and then the expiry: the names of the duration, the p99 before, the p99 during, their ratio, and
+/// the number of failed puts.
+pub(super) type Metrics = [[Metric; 5]; 2];
 
 pub(super) const ON_DISK: Metrics = [
-    ["compact.ms", "compact.before_us", "compact.during_us", "compact.factor"],
-    ["expire.ms", "expire.before_us", "expire.during_us", "expire.factor"],
+    ["compact.ms", "compact.before_us", "compact.during_us", "compact.factor", "compact.failed"],
+    ["expire.ms", "expire.before_us", "expire.during_us", "expire.factor", "expire.failed"],
 ];
 pub(super) const ON_VOLUME: Metrics = [
-    ["volume.compact_ms", "volume.compact_before_us", "volume.compact_during_us", "volume.compact_factor"],
-    ["volume.expire_ms", "volume.expire_before_us", "volume.expire_during_us", "volume.expire_factor"],
+    [
+        "volume.compact_ms",
+        "volume.compact_before_us",
+        "volume.compact_during_us",
+        "volume.compact_factor",
+        "volume.compact_failed",
+    ],
+    [
+        "volume.expire_ms",
+        "volume.expire_before_us",
+        "volume.expire_during_us",
+        "volume.expire_factor",
+        "volume.expire_failed",
+    ],
 ];
 
 /// Runs one round on a new member on the plain disk.
@@ -57,6 +70,8 @@ pub(super) fn measure(bench: &Bench<'_>, authority: &str, metrics: Metrics) -> a
     let load = bench.plan.scale.load;
     ensure!(load >= 0.001, "--load must be at least 0.001");
 
+    // As in a load thread, so that the job does not delay the writer on its core.
+    env::scheduler::request_short_slices();
     let outcomes = local_runtime()?.block_on(async {
         let jobs = Jobs {
             client: Client::connect(authority).await?,
@@ -71,20 +86,24 @@ pub(super) fn measure(bench: &Bench<'_>, authority: &str, metrics: Metrics) -> a
             window: bench.plan.window,
         };
         anyhow::Ok([jobs.compaction().await?, jobs.expiry(GRANT_TIME.mul_f64(load)).await?])
-    })?;
+    });
+    // The next server would inherit the short slices.
+    env::scheduler::restore_default_slices();
 
     let mut figures = Figures::new();
-    for (names, Outcome { before, during }) in metrics.into_iter().zip(outcomes) {
-        let values = [during.ms, before.p99_us, during.p99_us, during.p99_us / before.p99_us];
+    for (names, Outcome { before, during }) in metrics.into_iter().zip(outcomes?) {
+        let failed = f64::from(before.failed_puts + during.failed_puts);
+        let values = [during.ms, before.p99_us, during.p99_us, during.p99_us / before.p99_us, failed];
         figures.extend(names.into_iter().zip(values));
     }
     Ok(figures)
 }
 
-/// The length of a period, and the latency of the writer's puts in it.
+/// The length of a period, and the latency of the writer's successful puts in it.
 struct Period {
     ms: f64,
     p99_us: f64,
+    failed_puts: u32,
 }
 
 struct Outcome {
@@ -184,21 +203,24 @@ impl Jobs<'_> {
         let mut schedule = Schedule::new(PUTS_PER_SECOND, 1, begun, begun + JOB_TIMEOUT)?;
         let mut job = pin!(job);
         let mut pending = FuturesUnordered::new();
-        let mut latencies = Vec::<Duration>::new();
+        let mut outcomes = Vec::<anyhow::Result<Duration>>::new();
         loop {
             tokio::select! {
                 outcome = &mut job => break outcome?,
                 due = schedule.take() => pending.push(put(due?.context("the job did not end in time")?)),
-                Some(latency) = pending.next() => latencies.push(latency?),
+                Some(outcome) = pending.next() => outcomes.push(outcome),
             }
         }
         let ms = begun.elapsed().as_secs_f64() * 1e3;
 
-        while let Some(latency) = pending.next().await {
-            latencies.push(latency?);
+        while let Some(outcome) = pending.next().await {
+            outcomes.push(outcome);
         }
+
+        let failed_puts = u32::try_from(outcomes.iter().filter(|outcome| outcome.is_err()).count())?;
+        let mut latencies: Vec<Duration> = outcomes.into_iter().flatten().collect();
         latencies.sort_unstable();
-        let p99 = latencies.get(latencies.len() * 99 / 100).context("no put was measured")?;
-        Ok(Period { ms, p99_us: p99.as_secs_f64() * 1e6 })
+        let p99 = latencies.get(latencies.len() * 99 / 100).context("no put succeeded")?;
+        Ok(Period { ms, p99_us: p99.as_secs_f64() * 1e6, failed_puts })
     }
 }
