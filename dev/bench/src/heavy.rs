@@ -52,17 +52,17 @@ impl Heavy {
     /// requests that it has completed. Returns the total number of requests, or the first error.
     pub async fn run(
         self,
-        authority: &str,
+        address: &str,
         clients: usize,
         more: impl Fn(usize) -> bool,
     ) -> anyhow::Result<usize> {
-        let request = self.request(authority);
+        let request = self.request(address);
         let client = async || {
             let mut done = 0;
             while more(done) {
                 let received = match self.is_json() {
-                    true => post(authority, &request).await?,
-                    false => self.call(authority, request.clone()).await?,
+                    true => post(address, &request).await?,
+                    false => self.call(address, request.clone()).await?,
                 };
                 let least = match self {
                     Self::Put | Self::JsonPut => 0,
@@ -78,9 +78,9 @@ impl Heavy {
     }
 
     /// Returns the framed gRPC message, or the whole HTTP request.
-    fn request(self, authority: &str) -> Bytes {
+    fn request(self, address: &str) -> Bytes {
         let http = |method: &str, body: &str| {
-            let head = format!("POST /v3/kv/{method} HTTP/1.1\r\nHost: {authority}\r\nConnection: close");
+            let head = format!("POST /v3/kv/{method} HTTP/1.1\r\nHost: {address}\r\nConnection: close");
             format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into()
         };
         match self {
@@ -96,11 +96,11 @@ impl Heavy {
     }
 
     /// Makes one gRPC call, and returns the size of the response.
-    async fn call(self, authority: &str, request: Bytes) -> anyhow::Result<usize> {
+    async fn call(self, address: &str, request: Bytes) -> anyhow::Result<usize> {
         let path = if self.is_list() { "/etcdserverpb.KV/Range" } else { "/etcdserverpb.KV/Put" };
         // Keep the channel until the end. Dropping it sends GOAWAY, and the server may then close the connection early.
-        let channel = Channel::connect(authority).await?;
-        let mut call = channel.open(&Method::new(authority, path)?).await?;
+        let channel = Channel::connect(address).await?;
+        let mut call = channel.open(&Method::new(address, path)?).await?;
         call.send_frame(request)?;
         call.half_close()?;
         let mut received = 0;
@@ -117,9 +117,8 @@ pub fn put(key: String, value_bytes: usize) -> PutRequest {
 }
 
 /// Writes the keys that the lists read.
-pub(crate) async fn fill_list(authority: &str) -> anyhow::Result<()> {
-    let (channel, method) =
-        (Channel::connect(authority).await?, Method::new(authority, "/etcdserverpb.KV/Put")?);
+pub(crate) async fn fill_list(address: &str) -> anyhow::Result<()> {
+    let (channel, method) = (Channel::connect(address).await?, Method::new(address, "/etcdserverpb.KV/Put")?);
     let write = async |first: usize| {
         for number in (first..LIST_KEYS).step_by(FILL_CALLS) {
             channel.call_unread(&method, &put(format!("list/{number:04}"), LIST_VALUE_BYTES)).await?;
@@ -130,8 +129,8 @@ pub(crate) async fn fill_list(authority: &str) -> anyhow::Result<()> {
 }
 
 /// Sends one HTTP request, and returns the size of the response.
-async fn post(authority: &str, request: &[u8]) -> anyhow::Result<usize> {
-    let mut socket = TcpStream::connect(authority).await?;
+async fn post(address: &str, request: &[u8]) -> anyhow::Result<usize> {
+    let mut socket = TcpStream::connect(address).await?;
     socket.write_all(request).await?;
     let mut status = [0; 12];
     socket.read_exact(&mut status).await.context("no response")?;

@@ -105,9 +105,9 @@ pub fn run(plan: &LoginPlan) -> anyhow::Result<LoginReport> {
         cores: Cores::default(),
         certificate: None,
     })?;
-    let authority = server.authority.clone();
-    wait_serving(&authority, server.started, START_TIMEOUT, || server.check_alive())?;
-    let report = local_runtime()?.block_on(measure(plan, &authority));
+    let address = server.address.clone();
+    wait_serving(&address, server.started, START_TIMEOUT, || server.check_alive())?;
+    let report = local_runtime()?.block_on(measure(plan, &address));
     server.stop(START_TIMEOUT)?;
     report
 }
@@ -116,14 +116,14 @@ pub fn run(plan: &LoginPlan) -> anyhow::Result<LoginReport> {
 #[derive(Clone)]
 struct Caller {
     channel: Channel,
-    authority: String,
+    address: String,
     token: Option<String>,
 }
 
 impl Caller {
-    async fn connect(authority: &str) -> anyhow::Result<Self> {
-        let channel = Channel::connect(authority).await?;
-        Ok(Self { channel, authority: authority.to_owned(), token: None })
+    async fn connect(address: &str) -> anyhow::Result<Self> {
+        let channel = Channel::connect(address).await?;
+        Ok(Self { channel, address: address.to_owned(), token: None })
     }
 
     async fn call<R: prost::Message + Default>(
@@ -131,7 +131,7 @@ impl Caller {
         path: &str,
         request: &impl prost::Message,
     ) -> anyhow::Result<R> {
-        let mut method = Method::new(&self.authority, &format!("/etcdserverpb.{path}"))?;
+        let mut method = Method::new(&self.address, &format!("/etcdserverpb.{path}"))?;
         if let Some(token) = &self.token {
             method = method.with_header("token", token);
         }
@@ -149,8 +149,8 @@ impl Caller {
     }
 }
 
-async fn measure(plan: &LoginPlan, authority: &str) -> anyhow::Result<LoginReport> {
-    let open = Caller::connect(authority).await?;
+async fn measure(plan: &LoginPlan, address: &str) -> anyhow::Result<LoginReport> {
+    let open = Caller::connect(address).await?;
     let names: Vec<String> = (0..plan.users).map(|number| format!("user-{number}")).collect();
     prepare(&open, &names).await?;
     let known_per_second = known(plan, &open).await?;
@@ -169,7 +169,7 @@ async fn measure(plan: &LoginPlan, authority: &str) -> anyhow::Result<LoginRepor
         let burst = async {
             let logins = names.iter().map(|name| async {
                 // Each user has a separate connection.
-                Caller::connect(authority).await?.login(name).await
+                Caller::connect(address).await?.login(name).await
             });
             futures_util::future::try_join_all(logins).await.map(drop)
         };

@@ -76,7 +76,7 @@ pub struct ServerPlan {
 
 impl ServerPlan {
     /// Returns the `host:port` that serves the JSON gateway.
-    pub(crate) fn http_authority(&self) -> String {
+    pub(crate) fn http_address(&self) -> String {
         format!("127.0.0.1:{}", self.http_port.unwrap_or(self.client_port))
     }
 }
@@ -87,7 +87,7 @@ pub struct Server {
     /// When the process was started.
     pub started: Instant,
     /// `host:port` for clients.
-    pub authority: String,
+    pub address: String,
     log_file: PathBuf,
 }
 
@@ -128,8 +128,8 @@ impl Server {
             .stderr(log);
         let started = Instant::now();
         let child = spawn_on(&mut command, &plan.cores)?;
-        let authority = format!("127.0.0.1:{}", plan.client_port);
-        Ok(Self { child, started, authority, log_file: plan.log_file.clone() })
+        let address = format!("127.0.0.1:{}", plan.client_port);
+        Ok(Self { child, started, address, log_file: plan.log_file.clone() })
     }
 
     /// Starts the `grpc-proxy` of the member's binary on `port`, without waiting for it. It reaches the member at
@@ -162,18 +162,18 @@ impl Server {
         require_free_port(port)?;
         let log_file = member.log_file.with_extension(format!("{kind}.log"));
         let log = File::create(&log_file)?;
-        let authority = format!("127.0.0.1:{port}");
+        let address = format!("127.0.0.1:{port}");
 
         let mut command = Command::new(&member.program);
         command
-            .args([kind, "start", "--listen-addr", &authority])
+            .args([kind, "start", "--listen-addr", &address])
             .args(args)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
 
         let started = Instant::now();
-        Ok(Self { child: spawn_on(&mut command, &member.cores)?, started, authority, log_file })
+        Ok(Self { child: spawn_on(&mut command, &member.cores)?, started, address, log_file })
     }
 
     /// Returns the process ID.
@@ -227,16 +227,16 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until a linearizable read succeeds, and returns the time since `started`.
 pub fn wait_serving(
-    authority: &str,
+    address: &str,
     started: Instant,
     timeout: Duration,
     mut check_alive: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<Duration> {
-    let address = authority.parse()?;
+    let socket_address = address.parse()?;
     let deadline = started + timeout;
     loop {
         check_alive()?;
-        match std::net::TcpStream::connect_timeout(&address, Duration::from_millis(100)) {
+        match std::net::TcpStream::connect_timeout(&socket_address, Duration::from_millis(100)) {
             Ok(_) => break,
             Err(error) => ensure!(
                 Instant::now() < deadline,
@@ -247,7 +247,7 @@ pub fn wait_serving(
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     loop {
-        let read = async { tokio::time::timeout(ATTEMPT_TIMEOUT, first_read(authority)).await };
+        let read = async { tokio::time::timeout(ATTEMPT_TIMEOUT, first_read(address)).await };
         if let Ok(outcome) = LocalSet::new().block_on(&runtime, read) {
             outcome?;
             return Ok(started.elapsed());
@@ -257,12 +257,12 @@ pub fn wait_serving(
     }
 }
 
-async fn first_read(authority: &str) -> anyhow::Result<()> {
-    let method = Method::new(authority, "/etcdserverpb.KV/Range")?;
+async fn first_read(address: &str) -> anyhow::Result<()> {
+    let method = Method::new(address, "/etcdserverpb.KV/Range")?;
     let request = RangeRequest { key: "probe".into(), ..Default::default() };
     loop {
         // Ignore errors and try again: connections and calls fail in many different ways while the member starts.
-        if let Ok(channel) = Channel::connect(authority).await {
+        if let Ok(channel) = Channel::connect(address).await {
             match channel.call::<RangeResponse>(&method, &request).await {
                 Ok(_) => return Ok(()),
                 // If authentication is enabled, a serving member rejects this anonymous read with "user name is empty".

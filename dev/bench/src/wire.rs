@@ -95,7 +95,7 @@ pub fn scheme() -> &'static str {
 }
 
 /// Returns the `host:port` of a client URL. Fails if the URL has no port, or a scheme other than [`scheme`].
-pub(crate) fn authority_of(endpoint: &str) -> anyhow::Result<String> {
+pub(crate) fn address_of(endpoint: &str) -> anyhow::Result<String> {
     let scheme = scheme();
     let bare = endpoint.strip_prefix(&format!("{scheme}://")).unwrap_or(endpoint).trim_end_matches('/');
     anyhow::ensure!(!bare.contains("://"), "{endpoint}: only {scheme}:// client URLs can be used here");
@@ -109,9 +109,9 @@ pub struct Method(pub(crate) Rc<Head>);
 
 impl Method {
     /// `path` is `/package.Service/Method`.
-    pub fn new(authority: &str, path: &str) -> anyhow::Result<Self> {
+    pub fn new(address: &str, path: &str) -> anyhow::Result<Self> {
         anyhow::ensure!(path.starts_with('/'), "{path}: a method path must begin with a slash");
-        let head = Head::request("POST", scheme(), authority, path)
+        let head = Head::request("POST", scheme(), address, path)
             .with(Field::new("content-type", "application/grpc"))
             .with(Field::new("te", "trailers"));
         Ok(Self(Rc::new(head)))
@@ -160,11 +160,11 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin {}
 impl<IO: AsyncRead + AsyncWrite + Unpin> Socket for IO {}
 
 /// Connects to a server, with TLS if [`encrypt`] was called.
-pub(crate) async fn dial(authority: &str) -> Result<Box<dyn Socket>, Status> {
-    let socket = TcpStream::connect(authority).await.map_err(Status::transport)?;
+pub(crate) async fn dial(address: &str) -> Result<Box<dyn Socket>, Status> {
+    let socket = TcpStream::connect(address).await.map_err(Status::transport)?;
     socket.set_nodelay(true).map_err(Status::transport)?;
     let Some(connector) = ENCRYPTION.get() else { return Ok(Box::new(socket)) };
-    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     Ok(Box::new(connector.connect(socket, host).await.map_err(Status::transport)?))
 }
 
@@ -176,12 +176,12 @@ pub struct Channel {
 
 impl Channel {
     /// Connects and spawns the connection task on the current thread.
-    pub async fn connect(authority: &str) -> Result<Self, Status> {
-        Self::connect_with_windows(authority, STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES).await
+    pub async fn connect(address: &str) -> Result<Self, Status> {
+        Self::connect_with_windows(address, STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES).await
     }
 
     /// Like [`Self::connect`], with the given receive windows. Small windows simulate a client that reads slowly.
-    pub async fn connect_with_windows(authority: &str, stream: u32, connection: u32) -> Result<Self, Status> {
+    pub async fn connect_with_windows(address: &str, stream: u32, connection: u32) -> Result<Self, Status> {
         let config = Config {
             stream_window_bytes: stream,
             connection_window_bytes: connection,
@@ -189,7 +189,7 @@ impl Channel {
             max_frame_bytes: 1 << 20,
             ..Config::default()
         };
-        let (requests, connection) = client::connect(dial(authority).await?, config);
+        let (requests, connection) = client::connect(dial(address).await?, config);
         // The result of the connection task is ignored. If the connection fails, each call on it reports the error.
         tokio::task::spawn_local(connection);
         Ok(Self { requests })
@@ -419,10 +419,10 @@ mod tests {
 
     #[test]
     fn endpoints_are_plain_text_with_a_port() {
-        assert_eq!(authority_of("http://127.0.0.1:2379/").unwrap(), "127.0.0.1:2379");
-        assert_eq!(authority_of("localhost:1").unwrap(), "localhost:1");
-        assert!(authority_of("https://127.0.0.1:2379").is_err());
-        assert!(authority_of("localhost").is_err());
+        assert_eq!(address_of("http://127.0.0.1:2379/").unwrap(), "127.0.0.1:2379");
+        assert_eq!(address_of("localhost:1").unwrap(), "localhost:1");
+        assert!(address_of("https://127.0.0.1:2379").is_err());
+        assert!(address_of("localhost").is_err());
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     let servers = [bench.start(which, &dir)?.0];
 
     let figures = local_runtime()?.block_on(async {
-        let client = Client::connect(&servers[0].authority).await?;
+        let client = Client::connect(&servers[0].address).await?;
         let revision = write_and_delete(&client).await?;
 
         let compaction = Cost::of(&servers, client.compact_physically(revision)).await?;

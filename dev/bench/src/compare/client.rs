@@ -18,14 +18,14 @@ const PAGE_KEYS: u64 = 500;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Client<'a> {
-    authority: &'a str,
+    address: &'a str,
     channel: Channel,
     token: Option<String>,
 }
 
 impl<'a> Client<'a> {
-    pub async fn connect(authority: &'a str) -> anyhow::Result<Self> {
-        Ok(Self { authority, channel: Channel::connect(authority).await?, token: None })
+    pub async fn connect(address: &'a str) -> anyhow::Result<Self> {
+        Ok(Self { address, channel: Channel::connect(address).await?, token: None })
     }
 
     /// Makes all later calls as this user.
@@ -36,7 +36,7 @@ impl<'a> Client<'a> {
     }
 
     fn method(&self, name: &str) -> anyhow::Result<Method> {
-        let method = Method::new(self.authority, &format!("/etcdserverpb.{name}"))?;
+        let method = Method::new(self.address, &format!("/etcdserverpb.{name}"))?;
         Ok(match &self.token {
             Some(token) => method.with_header("token", token),
             None => method,

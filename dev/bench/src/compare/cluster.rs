@@ -33,15 +33,15 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
         }
     }
     for server in &mut servers {
-        let (authority, started) = (server.authority.clone(), server.started);
-        wait_serving(&authority, started, START_TIMEOUT, || server.check_alive())?;
+        let (address, started) = (server.address.clone(), server.started);
+        wait_serving(&address, started, START_TIMEOUT, || server.check_alive())?;
     }
     if bench.plan.mix.is_some() || scenario.delays_syncs() {
         let leader = find_member(&servers, true)?;
-        local_runtime()?.block_on(move_leader(&leader.authority, &servers[0].authority))?;
+        local_runtime()?.block_on(move_leader(&leader.address, &servers[0].address))?;
     }
     if scenario.delays_syncs() {
-        let client = &servers[usize::from(scenario == Scenario::DiskStallFollower)].authority;
+        let client = &servers[usize::from(scenario == Scenario::DiskStallFollower)].address;
         let figures =
             local_runtime()?.block_on(slow_disk::measure(scenario, client, &disks, bench.plan.window))?;
         servers.iter_mut().try_for_each(Server::check_alive)?;
@@ -51,7 +51,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
     }
     if scenario == Scenario::Failover {
         let (leader, follower) = (find_member(&servers, true)?, find_member(&servers, false)?);
-        let figures = local_runtime()?.block_on(failover::measure(leader.pid(), &follower.authority))?;
+        let figures = local_runtime()?.block_on(failover::measure(leader.pid(), &follower.address))?;
         drop(servers);
         std::fs::remove_dir_all(&dir)?;
         return Ok(figures);
@@ -59,8 +59,8 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
     let mut plan = plan_of(scenario, bench.plan.window);
     plan.pids = servers.iter().map(Server::pid).collect();
     plan.endpoints = match scenario {
-        Scenario::ClusterGet => vec![format!("{}://{}", scheme(), find_member(&servers, false)?.authority)],
-        _ => servers.iter().map(|server| format!("{}://{}", scheme(), server.authority)).collect(),
+        Scenario::ClusterGet => vec![format!("{}://{}", scheme(), find_member(&servers, false)?.address)],
+        _ => servers.iter().map(|server| format!("{}://{}", scheme(), server.address)).collect(),
     };
     let leader = find_member(&servers, true)?;
     let before = Sample::take(leader)?;
@@ -115,7 +115,7 @@ pub(super) fn find_member(servers: &[Server], is_leader: bool) -> anyhow::Result
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         for server in servers {
-            let status = LocalSet::new().block_on(&runtime, status(&server.authority))?;
+            let status = LocalSet::new().block_on(&runtime, status(&server.address))?;
             let own = status.header.as_ref().context("the status response has no header")?.member_id;
             if status.leader != 0 && (status.leader == own) == is_leader {
                 return Ok(server);
@@ -133,8 +133,8 @@ async fn move_leader(from: &str, to: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn status(authority: &str) -> anyhow::Result<StatusResponse> {
-    let channel = Channel::connect(authority).await?;
-    let method = Method::new(authority, "/etcdserverpb.Maintenance/Status")?;
+pub(super) async fn status(address: &str) -> anyhow::Result<StatusResponse> {
+    let channel = Channel::connect(address).await?;
+    let method = Method::new(address, "/etcdserverpb.Maintenance/Status")?;
     Ok(channel.call(&method, &StatusRequest::default()).await?)
 }

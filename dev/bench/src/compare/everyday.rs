@@ -31,7 +31,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     let plans = cluster::plans(bench, which, &dir).into_iter().map(with_peer_tls);
     let mut servers = plans.map(|plan| Server::start(&plan)).collect::<anyhow::Result<Vec<_>>>()?;
     for server in &mut servers {
-        wait_serving(&server.authority.clone(), server.started, START_TIMEOUT, || server.check_alive())?;
+        wait_serving(&server.address.clone(), server.started, START_TIMEOUT, || server.check_alive())?;
     }
     let puts = prepare(&servers, bench.plan.window)?;
 
@@ -59,7 +59,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
 
 /// Stores some keys, and returns a plan for puts through a follower. The caller must set its rate.
 pub(super) fn prepare(servers: &[Server], window: Duration) -> anyhow::Result<LoadPlan> {
-    let endpoint = format!("{}://{}", scheme(), cluster::find_member(servers, false)?.authority);
+    let endpoint = format!("{}://{}", scheme(), cluster::find_member(servers, false)?.address);
     let mut puts = LoadPlan {
         endpoints: vec![endpoint.clone()],
         duration: window,

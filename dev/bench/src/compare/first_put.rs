@@ -42,7 +42,7 @@ async fn measure(plans: &[ServerPlan]) -> anyhow::Result<Duration> {
     let took = servers[0].started.elapsed();
 
     for server in &servers {
-        let current = Client::connect(&server.authority).await?.revision().await?;
+        let current = Client::connect(&server.address).await?.revision().await?;
         let has_all = revisions.iter().all(|revision| (2..=current).contains(revision));
         ensure!(has_all, "a member is at revision {current} after puts with the revisions {revisions:?}");
     }
@@ -53,7 +53,7 @@ async fn measure(plans: &[ServerPlan]) -> anyhow::Result<Duration> {
 async fn first_put(server: &mut Server) -> anyhow::Result<i64> {
     loop {
         // Connections and calls fail in many different ways while the member starts.
-        if let Ok(client) = Client::connect(&server.authority).await
+        if let Ok(client) = Client::connect(&server.address).await
             && let Ok(revision) = client.put("first".into(), "put".into()).await
         {
             return Ok(revision);

@@ -33,7 +33,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     };
     let (server, neighbour) = (start_filled(&measured)?, start_filled(&other)?);
     let puts = LoadPlan {
-        endpoints: vec![format!("http://{}", server.authority)],
+        endpoints: vec![format!("http://{}", server.address)],
         connections: 16,
         clients: 256,
         rate: Some(PUTS_PER_SECOND),
@@ -42,10 +42,10 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     };
     settle(&puts)?;
     let idle = p99_us(&puts)?;
-    let (control, _) = beside_lists(&puts, &other.http_authority())?;
+    let (control, _) = beside_lists(&puts, &other.http_address())?;
     neighbour.stop(STOP_TIMEOUT)?;
     settle(&puts)?;
-    let (loaded, lists_per_second) = beside_lists(&puts, &measured.http_authority())?;
+    let (loaded, lists_per_second) = beside_lists(&puts, &measured.http_address())?;
     server.stop(STOP_TIMEOUT)?;
     std::fs::remove_dir_all(&measured.data_dir)?;
     std::fs::remove_dir_all(&other.data_dir)?;
@@ -61,9 +61,9 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
 
 fn start_filled(plan: &ServerPlan) -> anyhow::Result<Server> {
     let mut server = Server::start(plan)?;
-    let authority = server.authority.clone();
-    wait_serving(&authority, server.started, START_TIMEOUT, || server.check_alive())?;
-    local_runtime()?.block_on(heavy::fill_list(&authority))?;
+    let address = server.address.clone();
+    wait_serving(&address, server.started, START_TIMEOUT, || server.check_alive())?;
+    local_runtime()?.block_on(heavy::fill_list(&address))?;
     Ok(server)
 }
 
@@ -78,14 +78,14 @@ fn p99_us(puts: &LoadPlan) -> anyhow::Result<f64> {
     Ok(checked(load::run(puts)?)?.class("put").context("no put was measured")?.p99_us)
 }
 
-/// Returns the p99 of the puts while the JSON clients use the server at `authority`, and their lists per second.
-fn beside_lists(puts: &LoadPlan, authority: &str) -> anyhow::Result<(f64, f64)> {
+/// Returns the p99 of the puts while the JSON clients use the server at `address`, and their lists per second.
+fn beside_lists(puts: &LoadPlan, address: &str) -> anyhow::Result<(f64, f64)> {
     let stop = AtomicBool::new(false);
     let lists = || {
         // Lower this thread's priority, because it shares a core with the load generator and must not delay it.
         rustix::process::nice(19)?;
         let begun = Instant::now();
-        let run = Heavy::JsonList.run(authority, JSON_CLIENTS, |_| !stop.load(Ordering::Relaxed));
+        let run = Heavy::JsonList.run(address, JSON_CLIENTS, |_| !stop.load(Ordering::Relaxed));
         anyhow::Ok(local_runtime()?.block_on(run)? as f64 / begun.elapsed().as_secs_f64())
     };
     std::thread::scope(|scope| {

@@ -48,7 +48,7 @@ pub(super) fn space(keys: u64) -> KeySpace {
 pub(super) fn fill(bench: &Bench<'_>, which: usize) -> anyhow::Result<Filled> {
     let dir = bench.fresh_dir(which, "filled")?;
     let (mut server, _) = bench.start(which, &dir)?;
-    let endpoint = format!("{}://{}", crate::wire::scheme(), server.authority);
+    let endpoint = format!("{}://{}", crate::wire::scheme(), server.address);
     let keys = bench.plan.large_keys;
     let took = write_keys(endpoint, keys)?;
     let rss = settled_memory(server.pid())?.rss_bytes as f64 / MIB;
@@ -119,9 +119,9 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, filled: &Path) -> anyhow::R
         ("large.rss_after_start_mib", used.rss_bytes as f64 / MIB),
         ("large.anon_after_start_mib", used.anon_bytes as f64 / MIB),
     ];
-    let authority = server.authority.clone();
+    let address = server.address.clone();
     let puts = |background| {
-        measure_puts(bench, &authority, background)
+        measure_puts(bench, &address, background)
             .with_context(|| format!("puts with background operation {background:?}"))
     };
     for (background, latency, count) in std::iter::repeat_n(STEPS, CYCLES).flatten() {
@@ -137,12 +137,8 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, filled: &Path) -> anyhow::R
 }
 
 /// Returns the p99.9 and the maximum of the put latency, and how often the background operation completed.
-fn measure_puts(
-    bench: &Bench<'_>,
-    authority: &str,
-    background: Background,
-) -> anyhow::Result<(f64, f64, f64)> {
-    let endpoint = format!("{}://{authority}", crate::wire::scheme());
+fn measure_puts(bench: &Bench<'_>, address: &str, background: Background) -> anyhow::Result<(f64, f64, f64)> {
+    let endpoint = format!("{}://{address}", crate::wire::scheme());
     if background == Background::Compaction {
         write_keys(endpoint.clone(), bench.plan.large_keys / OVERWRITTEN)?;
     }
@@ -158,10 +154,9 @@ fn measure_puts(
     let stop = Arc::new(AtomicBool::new(false));
     let times = Arc::new(AtomicU64::new(0));
     let background_thread = std::thread::spawn({
-        let (authority, stop, times, warmup) =
-            (authority.to_owned(), stop.clone(), times.clone(), plan.warmup);
+        let (address, stop, times, warmup) = (address.to_owned(), stop.clone(), times.clone(), plan.warmup);
         let keys = space(bench.plan.large_keys);
-        move || run_background(&authority, background, warmup, &keys, &stop, &times)
+        move || run_background(&address, background, warmup, &keys, &stop, &times)
     });
     let report = load::run(&plan);
     stop.store(true, Ordering::Relaxed);
@@ -172,7 +167,7 @@ fn measure_puts(
 }
 
 fn run_background(
-    authority: &str,
+    address: &str,
     background: Background,
     warmup: Duration,
     keys: &KeySpace,
@@ -187,24 +182,24 @@ fn run_background(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
         tokio::time::sleep(warmup).await;
-        let channel = Channel::connect(authority).await?;
+        let channel = Channel::connect(address).await?;
         match background {
             Background::Nothing => {}
-            Background::Compaction => compact(authority, &channel, times).await?,
+            Background::Compaction => compact(address, &channel, times).await?,
             Background::Defragmentation => {
-                let method = Method::new(authority, "/etcdserverpb.Maintenance/Defragment")?;
+                let method = Method::new(address, "/etcdserverpb.Maintenance/Defragment")?;
                 channel.call::<DefragmentResponse>(&method, &DefragmentRequest {}).await?;
                 times.fetch_add(1, Ordering::Relaxed);
             }
             Background::Snapshots => {
-                let method = Method::new(authority, "/etcdserverpb.Maintenance/Snapshot")?;
+                let method = Method::new(address, "/etcdserverpb.Maintenance/Snapshot")?;
                 while !stop.load(Ordering::Relaxed) {
                     let stream = channel.server_stream(&method, &SnapshotRequest {}).await?;
                     read_all(stream, stop, times).await?;
                 }
             }
             Background::Ranges => {
-                let method = Method::new(authority, "/etcdserverpb.KV/Range")?;
+                let method = Method::new(address, "/etcdserverpb.KV/Range")?;
                 let request = RangeRequest {
                     key: keys.prefix.clone().into(),
                     range_end: keys.end(),
@@ -220,12 +215,12 @@ fn run_background(
     })
 }
 
-async fn compact(authority: &str, channel: &Channel, times: &AtomicU64) -> anyhow::Result<()> {
-    let range = Method::new(authority, "/etcdserverpb.KV/Range")?;
+async fn compact(address: &str, channel: &Channel, times: &AtomicU64) -> anyhow::Result<()> {
+    let range = Method::new(address, "/etcdserverpb.KV/Range")?;
     let probe = RangeRequest { key: "probe".into(), ..Default::default() };
     let answer: RangeResponse = channel.call(&range, &probe).await?;
     let revision = answer.header.context("the response has no header")?.revision;
-    let method = Method::new(authority, "/etcdserverpb.KV/Compact")?;
+    let method = Method::new(address, "/etcdserverpb.KV/Compact")?;
     let request = CompactionRequest { revision, physical: true };
     channel.call::<CompactionResponse>(&method, &request).await?;
     times.fetch_add(1, Ordering::Relaxed);

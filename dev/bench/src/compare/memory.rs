@@ -39,14 +39,14 @@ pub(super) fn bursts(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures>
         let plan = bench.server_plan(which, &dir);
         let group = Cgroup::create(BURST_LIMIT_BYTES)?;
         let mut server = Server::start_in(&plan, &group)?;
-        let authority = server.authority.clone();
+        let address = server.address.clone();
         wait(&mut server, START_TIMEOUT)?;
         let burst = async {
             let (clients, requests) = if kind.is_list() { LIST_BURST } else { PUT_BURST };
             if kind.is_list() {
-                heavy::fill_list(&authority).await?;
+                heavy::fill_list(&address).await?;
             }
-            let target = if kind.is_json() { plan.http_authority() } else { authority.clone() };
+            let target = if kind.is_json() { plan.http_address() } else { address.clone() };
             timeout(BURST_TIMEOUT, kind.run(&target, clients, |done| done < requests)).await?
         };
         match local_runtime()?.block_on(burst) {
@@ -94,14 +94,14 @@ fn start_all(plans: &[ServerPlan], groups: &[Cgroup]) -> anyhow::Result<Vec<Serv
 }
 
 fn wait(server: &mut Server, timeout: Duration) -> anyhow::Result<()> {
-    let (authority, started) = (server.authority.clone(), server.started);
-    wait_serving(&authority, started, timeout, || server.check_alive()).map(drop)
+    let (address, started) = (server.address.clone(), server.started);
+    wait_serving(&address, started, timeout, || server.check_alive()).map(drop)
 }
 
 async fn write_until_quota(servers: &mut [Server], written: &mut usize) -> anyhow::Result<()> {
-    let authority = servers[0].authority.clone();
+    let address = servers[0].address.clone();
     let (channel, method) =
-        (Channel::connect(&authority).await?, Method::new(&authority, "/etcdserverpb.KV/Put")?);
+        (Channel::connect(&address).await?, Method::new(&address, "/etcdserverpb.KV/Put")?);
     let mut ticks = interval(PUT_INTERVAL);
     loop {
         ticks.tick().await;

@@ -498,8 +498,8 @@ impl Bench<'_> {
         // Flush earlier writes and deletions, so that they do not slow this server down.
         rustix::fs::sync();
         let mut server = Server::start(&self.server_plan(which, data_dir))?;
-        let (authority, started) = (server.authority.clone(), server.started);
-        let took = wait_serving(&authority, started, Duration::from_secs(120), || server.check_alive())?;
+        let (address, started) = (server.address.clone(), server.started);
+        let took = wait_serving(&address, started, Duration::from_secs(120), || server.check_alive())?;
         Ok((server, took))
     }
 }

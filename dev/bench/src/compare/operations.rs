@@ -55,7 +55,7 @@ fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> {
     let member = serving(Server::start(&plan)?)?;
 
     // The client ports of a second and a third member are free.
-    let endpoints = ["--endpoints", member.authority.as_str()];
+    let endpoints = ["--endpoints", member.address.as_str()];
     let gateway = serving(Server::start_forwarder(&plan, "gateway", plan.client_port + 2, &endpoints)?)?;
     let proxy = serving(Server::start_forwarder(&plan, "grpc-proxy", plan.client_port + 4, &endpoints)?)?;
 
@@ -67,14 +67,14 @@ fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> {
         sequential: true,
     };
     let figures = local_runtime()?.block_on(async {
-        let client = Client::connect(&member.authority).await?;
+        let client = Client::connect(&member.address).await?;
         for _ in 0..REVISIONS_PER_KEY {
             client.fill(&space).await?;
         }
         client.commit_database().await?;
 
         let mut figures = on_member(&member, &client, &plan, &space).await?;
-        heavy::fill_list(&member.authority).await?;
+        heavy::fill_list(&member.address).await?;
         figures.extend(through_gateway(&gateway, &client).await?);
         figures.extend(through_proxy(&proxy, &client, &space).await?);
         anyhow::Ok(figures)
@@ -86,7 +86,7 @@ fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> {
 }
 
 fn serving(mut server: Server) -> anyhow::Result<Server> {
-    wait_serving(&server.authority.clone(), server.started, START_TIMEOUT, || server.check_alive())?;
+    wait_serving(&server.address.clone(), server.started, START_TIMEOUT, || server.check_alive())?;
     Ok(server)
 }
 
@@ -118,9 +118,9 @@ async fn on_member(
     let hex = Cost::of(servers, run_tool_into(plan, "etcdctl", &get, File::create(&output)?.into())).await?;
     check_hex(&output, space)?;
 
-    let authority = plan.http_authority();
-    let plain = Cost::of(servers, scrape(&authority, "identity", check_plain)).await?;
-    let gzip = Cost::of(servers, scrape(&authority, "gzip", check_gzip)).await?;
+    let address = plan.http_address();
+    let plain = Cost::of(servers, scrape(&address, "identity", check_plain)).await?;
+    let gzip = Cost::of(servers, scrape(&address, "gzip", check_gzip)).await?;
 
     Ok(vec![
         (HASH, f64::from(last_hash)),
@@ -177,15 +177,10 @@ fn check_hex(output: &Path, space: &KeySpace) -> anyhow::Result<()> {
 }
 
 /// Fetches `/metrics` repeatedly, and calls `check` with each body. HTTP/1.0 has no chunks to decode.
-async fn scrape(
-    authority: &str,
-    encoding: &str,
-    check: fn(&[u8]) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let request =
-        format!("GET /metrics HTTP/1.0\r\nHost: {authority}\r\nAccept-Encoding: {encoding}\r\n\r\n");
+async fn scrape(address: &str, encoding: &str, check: fn(&[u8]) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\nAccept-Encoding: {encoding}\r\n\r\n");
     for _ in 0..SCRAPES {
-        let mut socket = TcpStream::connect(authority).await?;
+        let mut socket = TcpStream::connect(address).await?;
         socket.write_all(request.as_bytes()).await?;
         let mut response = Vec::new();
         socket.read_to_end(&mut response).await?;
@@ -224,13 +219,13 @@ async fn through_gateway(gateway: &Server, member: &Client<'_>) -> anyhow::Resul
 }
 
 async fn transfer(forwarder: &Server, kind: Heavy, requests: usize) -> anyhow::Result<Cost> {
-    let job = async { kind.run(&forwarder.authority, 1, |done| done < requests).await.map(drop) };
+    let job = async { kind.run(&forwarder.address, 1, |done| done < requests).await.map(drop) };
     Cost::of(slice::from_ref(forwarder), job).await
 }
 
 async fn through_proxy(proxy: &Server, member: &Client<'_>, space: &KeySpace) -> anyhow::Result<Figures> {
     let servers = slice::from_ref(proxy);
-    let client = Client::connect(&proxy.authority).await?;
+    let client = Client::connect(&proxy.address).await?;
     let lists = transfer(proxy, Heavy::List, LARGE_LISTS).await?;
 
     let history = pb::WatchCreateRequest {

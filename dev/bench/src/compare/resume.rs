@@ -26,7 +26,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     let space = LoadPlan::default().space;
 
     local_runtime()?.block_on(async {
-        let client = Client::connect(&server.authority).await?;
+        let client = Client::connect(&server.address).await?;
         client.put_all((0..KEYS).map(|number| space.key(number)), &filler(VALUE_BYTES)).await?;
         client.commit_database().await
     })?;
@@ -46,7 +46,7 @@ pub(super) fn catch_up(
     events: usize,
 ) -> anyhow::Result<Cost> {
     let resume_on = async |server: &Server| {
-        let client = Client::connect(&server.authority).await?;
+        let client = Client::connect(&server.address).await?;
         let mut streams = Vec::new();
         for create in watches {
             streams.push(client.watch(create.clone()).await?);

@@ -29,7 +29,7 @@ pub(super) struct Sample {
 
 impl Sample {
     pub fn take(member: &Server) -> anyhow::Result<Self> {
-        let status = local_runtime()?.block_on(status(&member.authority))?;
+        let status = local_runtime()?.block_on(status(&member.address))?;
         let revision = status.header.context("the status response has no header")?.revision;
 
         let threads = fs::read_dir(format!("/proc/{}/task", member.pid()))?.flatten();

@@ -107,8 +107,8 @@ pub(super) async fn measure(
 }
 
 /// Renews a lease at a fixed interval until the future is dropped. A renewal that fails or hangs is abandoned.
-async fn keep_alive(channel: &Channel, authority: &str, id: i64) -> anyhow::Result<()> {
-    let method = Method::new(authority, "/etcdserverpb.Lease/LeaseKeepAlive")?;
+async fn keep_alive(channel: &Channel, address: &str, id: i64) -> anyhow::Result<()> {
+    let method = Method::new(address, "/etcdserverpb.Lease/LeaseKeepAlive")?;
     let (request, mut ticks) = (pb::LeaseKeepAliveRequest { id }, tokio::time::interval(RENEWAL_INTERVAL));
     loop {
         ticks.tick().await;
@@ -118,8 +118,8 @@ async fn keep_alive(channel: &Channel, authority: &str, id: i64) -> anyhow::Resu
 }
 
 /// Sends puts for `length`, and waits for all of their results.
-async fn puts(channel: &Channel, authority: &str, length: Duration) -> anyhow::Result<Puts> {
-    let method = Method::new(authority, "/etcdserverpb.KV/Put")?;
+async fn puts(channel: &Channel, address: &str, length: Duration) -> anyhow::Result<Puts> {
+    let method = Method::new(address, "/etcdserverpb.KV/Put")?;
     let request =
         pb::PutRequest { key: "slow-disk".into(), value: vec![b'v'; 100].into(), ..Default::default() };
     let put = async |started: Instant| {

@@ -23,7 +23,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
     let dir = bench.fresh_dir(which, "data")?;
     let (mut server, _) = bench.start(which, &dir)?;
     let mut plan = plan_of(scenario, bench.plan.window);
-    plan.endpoints = vec![format!("{}://{}", scheme(), server.authority)];
+    plan.endpoints = vec![format!("{}://{}", scheme(), server.address)];
     plan.pids = vec![server.pid()];
     let figures = match scenario {
         Scenario::Watch => watch(&plan)?,

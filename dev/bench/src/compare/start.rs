@@ -23,7 +23,7 @@ pub(super) fn run(bench: &Bench<'_>, results: &mut Results) -> anyhow::Result<()
         let keys = multiple * plan.large_keys;
         for (which, dir) in dirs.iter().enumerate() {
             let (server, _) = bench.start(which, dir)?;
-            let endpoint = format!("{}://{}", crate::wire::scheme(), server.authority);
+            let endpoint = format!("{}://{}", crate::wire::scheme(), server.address);
             let space = large::space(keys - first);
             fill::run(&FillPlan { endpoint, space, first, connections: 100, in_flight: 1000 })
                 .with_context(|| format!("{}, writing {keys} keys", plan.labels[which]))?;

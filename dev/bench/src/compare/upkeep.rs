@@ -58,7 +58,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     let dir = bench.fresh_dir(which, "data")?;
     let (server, _) = bench.start(which, &dir)?;
 
-    let figures = measure(bench, &server.authority, ON_DISK)?;
+    let figures = measure(bench, &server.address, ON_DISK)?;
 
     drop(server);
     std::fs::remove_dir_all(&dir)?;
@@ -66,7 +66,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
 }
 
 /// Runs both jobs on an empty member.
-pub(super) fn measure(bench: &Bench<'_>, authority: &str, metrics: Metrics) -> anyhow::Result<Figures> {
+pub(super) fn measure(bench: &Bench<'_>, address: &str, metrics: Metrics) -> anyhow::Result<Figures> {
     let load = bench.plan.scale.load;
     ensure!(load >= 0.001, "--load must be at least 0.001");
 
@@ -74,8 +74,8 @@ pub(super) fn measure(bench: &Bench<'_>, authority: &str, metrics: Metrics) -> a
     env::scheduler::request_short_slices();
     let outcomes = local_runtime()?.block_on(async {
         let jobs = Jobs {
-            client: Client::connect(authority).await?,
-            writer: Client::connect(authority).await?,
+            client: Client::connect(address).await?,
+            writer: Client::connect(address).await?,
             space: KeySpace {
                 prefix: "/upkeep/".into(),
                 keys: (KEYS * load) as u64,

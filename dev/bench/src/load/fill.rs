@@ -8,7 +8,7 @@ use anyhow::Context;
 use proto::etcdserverpb::PutRequest;
 
 use super::ops::{KeySpace, Methods, filler};
-use crate::wire::{Channel, Status, authority_of, local_runtime};
+use crate::wire::{Channel, Status, address_of, local_runtime};
 
 /// The settings of a fill.
 #[derive(Clone, Debug)]
@@ -31,16 +31,15 @@ pub fn run(plan: &FillPlan) -> anyhow::Result<Duration> {
 }
 
 async fn fill(plan: &FillPlan) -> anyhow::Result<Duration> {
-    let authority = authority_of(&plan.endpoint)?;
-    let methods = Rc::new(Methods::new(&authority)?);
+    let address = address_of(&plan.endpoint)?;
+    let methods = Rc::new(Methods::new(&address)?);
     let value = filler(plan.space.value_bytes);
     let next = Rc::new(Cell::new(plan.first));
     let end = plan.first + plan.space.keys;
     let mut channels = Vec::new();
     for _ in 0..plan.connections.max(1) {
-        channels.push(
-            Channel::connect(&authority).await.with_context(|| format!("cannot connect to {authority}"))?,
-        );
+        channels
+            .push(Channel::connect(&address).await.with_context(|| format!("cannot connect to {address}"))?);
     }
     let begun = Instant::now();
     let writers = (0..plan.in_flight.max(1)).map(|number| {

@@ -39,7 +39,7 @@ use self::ops::{Client, KeySpace, Methods, Shared, Workload, filler};
 use self::pace::{DueQueue, Schedule};
 use self::report::{Report, Samples};
 use crate::process;
-use crate::wire::{Channel, Socket, authority_of, dial, local_runtime};
+use crate::wire::{Channel, Socket, address_of, dial, local_runtime};
 
 /// The settings of a load run.
 #[derive(Clone, Debug)]
@@ -292,9 +292,9 @@ fn shared_by_clients(plan: &LoadPlan, epoch: Instant) -> Shared {
 fn servers(plan: &LoadPlan) -> anyhow::Result<Vec<(String, Rc<Methods>)>> {
     ensure!(!plan.endpoints.is_empty(), "at least one endpoint is needed");
     let server = |endpoint: &String| {
-        let authority = authority_of(endpoint)?;
-        let methods = Rc::new(Methods::new(&authority)?);
-        Ok((authority, methods))
+        let address = address_of(endpoint)?;
+        let methods = Rc::new(Methods::new(&address)?);
+        Ok((address, methods))
     };
     plan.endpoints.iter().map(server).collect()
 }
@@ -316,11 +316,11 @@ async fn prepare(
 ) -> anyhow::Result<Vec<Group>> {
     let (shared, servers) = (Rc::new(shared_by_clients(plan, epoch)), servers(plan)?);
     let mut groups = Vec::new();
-    let authority = |number: usize| &servers[number % servers.len()].0;
+    let address = |number: usize| &servers[number % servers.len()].0;
     for number in 0..plan.connections.div_ceil(threads) {
-        let authority = authority(number);
+        let address = address(number);
         let channel =
-            Channel::connect(authority).await.with_context(|| format!("cannot connect to {authority}"))?;
+            Channel::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
         groups.push(Group { channel, socket: None, clients: Vec::new() });
     }
     for (position, number) in (index..plan.clients).step_by(threads).enumerate() {
@@ -339,7 +339,7 @@ async fn prepare(
         // keys are written. It may also assign connections to its threads round-robin, so if channels and sockets were
         // opened alternately, all sockets could land on the same server threads.
         for (number, group) in groups.iter_mut().enumerate() {
-            group.socket = Some(dial(authority(number)).await?);
+            group.socket = Some(dial(address(number)).await?);
         }
     }
     Ok(groups)

@@ -156,8 +156,8 @@ pub struct Methods {
 
 impl Methods {
     /// Builds the headers of all methods.
-    pub fn new(authority: &str) -> anyhow::Result<Self> {
-        let method = |path| Method::new(authority, path);
+    pub fn new(address: &str) -> anyhow::Result<Self> {
+        let method = |path| Method::new(address, path);
         Ok(Self {
             put: method("/etcdserverpb.KV/Put")?,
             range: method("/etcdserverpb.KV/Range")?,

@@ -43,9 +43,9 @@ pub(super) async fn open(
     let mut channels = Vec::new();
     let mut opened = Vec::new();
     for number in 0..streams {
-        let (authority, methods) = &servers[number % servers.len()];
+        let (address, methods) = &servers[number % servers.len()];
         if number.is_multiple_of(streams_per_connection) {
-            channels.push(Channel::connect(authority).await?);
+            channels.push(Channel::connect(address).await?);
         }
         let channel = channels.last().context("no connection")?;
         let mut stream = channel.open(&methods.watch).await?;

@@ -27,14 +27,14 @@ const RESOURCES: u64 = 100;
 
 pub(super) fn round(members: &Members<'_>, window: Duration) -> anyhow::Result<Figures> {
     let plan = plan_of(Scenario::Kube, window);
-    let authority = &members.servers[0].authority;
+    let address = &members.servers[0].address;
 
     let steady = LoadPlan { rate: Some(REQUESTS_PER_SECOND), ..plan.clone() };
     let (steady, (progress_p99, ())) = members.measure_beside(&steady, async |end| {
-        tokio::try_join!(progress_p99(members, end), compact(authority, window, end))
+        tokio::try_join!(progress_p99(members, end), compact(address, window, end))
     })?;
     let reconnect = reconnect(members, &plan)?;
-    let (peak, ()) = members.measure_beside(&plan, async |end| compact(authority, window, end).await)?;
+    let (peak, ()) = members.measure_beside(&plan, async |end| compact(address, window, end).await)?;
 
     let (steady_updates, peak_updates) = (steady.class("txn")?, peak.class("txn")?);
     Ok(vec![
@@ -56,8 +56,8 @@ pub(super) fn round(members: &Members<'_>, window: Duration) -> anyhow::Result<F
 }
 
 /// Compacts at the end of each interval, to the revision of its start.
-async fn compact(authority: &str, window: Duration, end: Instant) -> anyhow::Result<()> {
-    let client = Client::connect(authority).await?;
+async fn compact(address: &str, window: Duration, end: Instant) -> anyhow::Result<()> {
+    let client = Client::connect(address).await?;
     let interval = COMPACTION_INTERVAL.min(window / 2);
     while Instant::now() + interval < end {
         let revision = client.revision().await?;
@@ -72,7 +72,7 @@ async fn compact(authority: &str, window: Duration, end: Instant) -> anyhow::Res
 async fn progress_p99(members: &Members<'_>, end: Instant) -> anyhow::Result<Duration> {
     let mut caches = Vec::new();
     for server in &members.servers {
-        let client = Client::connect(&server.authority).await?;
+        let client = Client::connect(&server.address).await?;
         let watch =
             client.watch(pb::WatchCreateRequest { key: "quiet".into(), ..Default::default() }).await?;
         caches.push((client, watch));
@@ -102,11 +102,10 @@ async fn progress_p99(members: &Members<'_>, end: Instant) -> anyhow::Result<Dur
 
 /// Updates every key while no watcher is connected, and then resumes the watches of one API server per member.
 fn reconnect(members: &Members<'_>, plan: &LoadPlan) -> anyhow::Result<Cost> {
-    let authority = &members.servers[0].authority;
-    let last_seen =
-        local_runtime()?.block_on(async { Client::connect(authority).await?.revision().await })?;
+    let address = &members.servers[0].address;
+    let last_seen = local_runtime()?.block_on(async { Client::connect(address).await?.revision().await })?;
     fill::run(&FillPlan {
-        endpoint: format!("{}://{authority}", scheme()),
+        endpoint: format!("{}://{address}", scheme()),
         space: plan.space.clone(),
         first: 0,
         connections: 4,

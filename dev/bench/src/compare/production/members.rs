@@ -94,7 +94,7 @@ impl<'a> Members<'a> {
         }
 
         for server in &mut servers {
-            wait_serving(&server.authority.clone(), server.started, START_TIMEOUT, || server.check_alive())?;
+            wait_serving(&server.address.clone(), server.started, START_TIMEOUT, || server.check_alive())?;
         }
         Ok(Self { servers, volumes, _links: links })
     }
@@ -113,7 +113,7 @@ impl<'a> Members<'a> {
             endpoints: self
                 .servers
                 .iter()
-                .map(|server| format!("{}://{}", scheme(), server.authority))
+                .map(|server| format!("{}://{}", scheme(), server.address))
                 .collect(),
             ..plan.clone()
         };

@@ -57,9 +57,7 @@ pub(super) fn run(
             Scenario::EverydayProduction => everyday_puts(&members, bench.plan.window),
             Scenario::Volume => small_puts(&members, &puts),
             Scenario::VolumeBytes => written_per_put(&members, &puts),
-            Scenario::VolumeUpkeep => {
-                upkeep::measure(bench, &members.servers[0].authority, upkeep::ON_VOLUME)
-            }
+            Scenario::VolumeUpkeep => upkeep::measure(bench, &members.servers[0].address, upkeep::ON_VOLUME),
             _ => unreachable!("{scenario:?} does not use the production profile"),
         }
     })

@@ -64,7 +64,7 @@ pub(super) fn run(bench: &Bench<'_>, volumes: &[Volume], results: &mut Results) 
     let mut samples = Vec::new();
     for cycle in 1..=cycles {
         let (measured, [heap, descriptors, threads, files]) = members.measure_beside(&plan, async |end| {
-            let client = Client::connect(&members.servers[0].authority).await?;
+            let client = Client::connect(&members.servers[0].address).await?;
             let (halfway, revision) = (end - settings.cycle() / 2, client.revision().await?);
             let visits = async {
                 churn(&members, halfway).await?;
@@ -73,7 +73,7 @@ pub(super) fn run(bench: &Bench<'_>, volumes: &[Volume], results: &mut Results) 
                 churn(&members, end).await?;
                 Ok(held)
             };
-            let watched = &members.servers[cycle % members.servers.len()].authority;
+            let watched = &members.servers[cycle % members.servers.len()].address;
             let (held, ()) = tokio::try_join!(visits, watch_all_revisions(watched, end))?;
 
             check_backup(&members, begun).await?;
@@ -114,8 +114,8 @@ fn judge(samples: &[Sample], rows: &mut Vec<ScaleRow>, failures: &mut Vec<String
 }
 
 /// Watches all keys until `end`, and fails if a revision is missing.
-async fn watch_all_revisions(authority: &str, end: Instant) -> anyhow::Result<()> {
-    let client = Client::connect(authority).await?;
+async fn watch_all_revisions(address: &str, end: Instant) -> anyhow::Result<()> {
+    let client = Client::connect(address).await?;
     let mut last = client.revision().await?;
     let create = pb::WatchCreateRequest {
         key: "\0".into(),
@@ -142,8 +142,8 @@ async fn watch_all_revisions(authority: &str, end: Instant) -> anyhow::Result<()
 /// Fails unless every member reports a backup that is healthy, up to date, and without a gap since `begun`.
 async fn check_backup(members: &Members<'_>, begun: SystemTime) -> anyhow::Result<()> {
     for server in &members.servers {
-        let channel = Channel::connect(&server.authority).await?;
-        let method = Method::new(&server.authority, "/retcdpb.Backup/Status")?;
+        let channel = Channel::connect(&server.address).await?;
+        let method = Method::new(&server.address, "/retcdpb.Backup/Status")?;
         let status: retcdpb::BackupStatusResponse =
             channel.call(&method, &retcdpb::BackupStatusRequest {}).await?;
         ensure!(status.errors.is_empty(), "the backup fails: {}", status.errors.join("; "));
@@ -163,7 +163,7 @@ async fn check_backup(members: &Members<'_>, begun: SystemTime) -> anyhow::Resul
 /// Runs short-lived clients. Each writes and watches a key with a lease, and leaves without cleaning up.
 async fn churn(members: &Members<'_>, end: Instant) -> anyhow::Result<()> {
     for server in members.servers.iter().cycle().take_while(|_| Instant::now() < end) {
-        let client = Client::connect(&server.authority).await?;
+        let client = Client::connect(&server.address).await?;
         let grant = pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
         let lease = client.call::<pb::LeaseGrantResponse>("Lease/LeaseGrant", &grant).await?.id;
         let put = pb::PutRequest { key: format!("visitors/{lease}").into(), lease, ..Default::default() };

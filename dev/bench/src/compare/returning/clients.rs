@@ -31,8 +31,8 @@ struct Registration {
 
 impl Clients {
     /// Creates the users, each with a password of its own, and a key and a lease for each client. Then enables authentication.
-    pub async fn register(authority: &str, count: usize, users: usize) -> anyhow::Result<Self> {
-        let client = Client::connect(authority).await?;
+    pub async fn register(address: &str, count: usize, users: usize) -> anyhow::Result<Self> {
+        let client = Client::connect(address).await?;
         let registering =
             stream::iter(0..count).map(|number| Registration::create(&client, number, user(number % users)));
         let registrations = registering.buffered(CONCURRENT_REGISTRATIONS).try_collect().await?;
@@ -49,12 +49,12 @@ impl Clients {
     }
 
     /// Serves all clients at once, and returns how many attempts failed. All stay connected until the last is served.
-    pub async fn resume_all(&self, authority: &str) -> anyhow::Result<usize> {
+    pub async fn resume_all(&self, address: &str) -> anyhow::Result<usize> {
         let errors = Cell::new(0);
         let last_error = Cell::new(None);
         let resume = async |registration: &Registration| {
             loop {
-                match registration.resume(authority).await {
+                match registration.resume(address).await {
                     Ok(streams) => return anyhow::Ok(streams),
                     Err(error) => last_error.set(Some(error)),
                 }
@@ -83,8 +83,8 @@ impl Registration {
     }
 
     /// Connects, logs in, renews the lease and receives the missed event. Returns the two open streams.
-    async fn resume(&self, authority: &str) -> anyhow::Result<(Duplex, Watch)> {
-        let mut client = Client::connect(authority).await?;
+    async fn resume(&self, address: &str) -> anyhow::Result<(Duplex, Watch)> {
+        let mut client = Client::connect(address).await?;
         client.log_in(&self.user, &password(&self.user)).await?;
 
         tokio::try_join!(self.renew_lease(&client), self.resume_watch(&client))

@@ -32,7 +32,7 @@ fn shake_hands(files: &tls::Settings, cores: &Cores, clients: usize) -> anyhow::
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     rustix::net::listen(&listener, clients.try_into()?)?;
     listener.set_nonblocking(true)?;
-    let authority = listener.local_addr()?.to_string();
+    let address = listener.local_addr()?.to_string();
 
     let cores = cores.clone();
     let server = thread::spawn(move || {
@@ -54,7 +54,7 @@ fn shake_hands(files: &tls::Settings, cores: &Cores, clients: usize) -> anyhow::
     });
 
     let runtime = local_runtime()?;
-    let _sockets = runtime.block_on(try_join_all((0..clients).map(|_| dial(&authority))))?;
+    let _sockets = runtime.block_on(try_join_all((0..clients).map(|_| dial(&address))))?;
     server.join().expect("accepting connections does not panic")
 }
 

@@ -56,7 +56,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, variant: Variant) -> anyhow
     allow_all_descriptors()?;
 
     let (member, _) = bench.start(which, &dir)?;
-    let clients = local_runtime()?.block_on(Clients::register(&member.authority, count, users))?;
+    let clients = local_runtime()?.block_on(Clients::register(&member.address, count, users))?;
     member.stop(STOP_TIMEOUT)?;
 
     let mut servers = vec![bench.start(which, &dir)?.0];
@@ -65,19 +65,19 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, variant: Variant) -> anyhow
         // The client port of a second member is free.
         let port = plan.client_port + 2;
         let mut proxy = Server::start_proxy(&plan, files, port, link.port)?;
-        wait_serving(&proxy.authority.clone(), proxy.started, START_TIMEOUT, || proxy.check_alive())?;
+        wait_serving(&proxy.address.clone(), proxy.started, START_TIMEOUT, || proxy.check_alive())?;
         servers.push(proxy);
     }
 
-    let authority = &servers[servers.len() - 1].authority;
+    let address = &servers[servers.len() - 1].address;
     let writer = match variant {
         Variant::Direct | Variant::Proxy => None,
-        Variant::OwnUsers => Some(Writer::start(authority)?),
+        Variant::OwnUsers => Some(Writer::start(address)?),
     };
     let runtime = local_runtime()?;
     let mut errors = 0;
     let cost = runtime.block_on(Cost::of(&servers, async {
-        errors = clients.resume_all(authority).await?;
+        errors = clients.resume_all(address).await?;
         Ok(())
     }))?;
 

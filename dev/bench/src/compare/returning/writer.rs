@@ -25,14 +25,14 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Returns when the writer has logged in.
-    pub fn start(authority: &str) -> anyhow::Result<Self> {
-        let authority = authority.to_owned();
+    pub fn start(address: &str) -> anyhow::Result<Self> {
+        let address = address.to_owned();
         let (stop, stopped) = oneshot::channel();
         let (logged_in, wait_for_login) = mpsc::channel();
 
         let thread = thread::spawn(move || {
             local_runtime()?.block_on(async {
-                let mut client = Client::connect(&authority).await?;
+                let mut client = Client::connect(&address).await?;
                 client.log_in("root", &password("root")).await?;
                 logged_in.send(())?;
                 write_until(&client, stopped).await

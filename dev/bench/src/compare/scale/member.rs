@@ -53,7 +53,7 @@ impl Member {
         method: &str,
         request: &impl Message,
     ) -> anyhow::Result<R> {
-        Client::connect(&self.server.authority).await?.call(method, request).await
+        Client::connect(&self.server.address).await?.call(method, request).await
     }
 
     pub async fn status(&self) -> anyhow::Result<pb::StatusResponse> {
@@ -71,8 +71,8 @@ impl Member {
 
     /// Reads the keys from number `first` on with RangeStream, and returns the size of the response.
     pub async fn stream_from(&self, first: u64) -> anyhow::Result<usize> {
-        let channel = Channel::connect(&self.server.authority).await?;
-        let method = Method::new(&self.server.authority, "/etcdserverpb.KV/RangeStream")?;
+        let channel = Channel::connect(&self.server.address).await?;
+        let method = Method::new(&self.server.address, "/etcdserverpb.KV/RangeStream")?;
         let request =
             pb::RangeRequest { key: key(first), range_end: PREFIX_END.into(), ..Default::default() };
         let mut stream = channel.server_stream(&method, &request).await?;

@@ -21,7 +21,7 @@ const CONTROL: &str = "control, the slower of a SHA-256 pass and a copy, s";
 pub(super) async fn snapshot(run: &mut Run<'_>, workload: Workload) -> anyhow::Result<()> {
     let plan = run.single_member();
     let member = Member::start(&plan, None).await?;
-    let traffic = Traffic::after_fill(&member.server.authority, &workload, 0).await?;
+    let traffic = Traffic::after_fill(&member.server.address, &workload, 0).await?;
     let file = run.dir.join("snapshot.db");
 
     run.record("file that is copied, GB", member.file_gb()?);
@@ -56,7 +56,7 @@ pub(super) async fn snapshot(run: &mut Run<'_>, workload: Workload) -> anyhow::R
 pub(super) async fn backup(run: &mut Run<'_>, workload: Workload) -> anyhow::Result<()> {
     let mut plan = run.single_member();
     let member = Member::start(&plan, None).await?;
-    let revisions = workload.fill(&member.server.authority).await?;
+    let revisions = workload.fill(&member.server.address).await?;
     run.record("database file, GB", member.file_gb()?);
     drop(member);
 
@@ -64,7 +64,7 @@ pub(super) async fn backup(run: &mut Run<'_>, workload: Workload) -> anyhow::Res
     std::fs::create_dir(run.dir.join("archive"))?;
     plan.extra_args.push(format!("--backup-url={url}"));
     let member = Member::start(&plan, None).await?;
-    let traffic = Traffic::start(&member.server.authority, &workload, revisions, 0).await?;
+    let traffic = Traffic::start(&member.server.address, &workload, revisions, 0).await?;
 
     sleep(run.settings.cycle()).await;
     let observed = traffic.observed.clone();
@@ -120,7 +120,7 @@ pub(super) async fn replace(run: &mut Run<'_>, workload: Workload) -> anyhow::Re
     let mut members =
         plans.iter().map(|plan| Member::spawn(plan, None)).collect::<anyhow::Result<Vec<_>>>()?;
     members[0].wait_serving().await?;
-    let traffic = Traffic::after_fill(&members[0].server.authority, &workload, 0).await?;
+    let traffic = Traffic::after_fill(&members[0].server.address, &workload, 0).await?;
     sleep(SETTLE_TIME).await;
 
     let before = members[2].status().await?;

@@ -23,7 +23,7 @@ pub(super) async fn run(run: &mut Run<'_>, workload: Workload, cycles: u32) -> a
     let group = run.settings.cgroup_mib.map(|mib| Cgroup::create(mib << 20)).transpose()?;
     let plan = run.single_member();
     let member = Member::start(&plan, group.as_ref()).await?;
-    let traffic = Traffic::after_fill(&member.server.authority, &workload, WATCHERS).await?;
+    let traffic = Traffic::after_fill(&member.server.address, &workload, WATCHERS).await?;
     let observed = traffic.observed.clone();
     run.record("bulk load, s", member.server.started.elapsed().as_secs_f64());
 

@@ -47,9 +47,9 @@ pub(super) async fn run(run: &mut Run<'_>, scenario: Scenario) -> anyhow::Result
     ensure!(compactions > 0 && !cycle.is_zero(), "--cycles and --cycle-seconds must be at least 1");
 
     let members = start(run, scenario).await?;
-    let authorities: Vec<_> = members.iter().map(|member| member.server.authority.clone()).collect();
+    let addresses: Vec<_> = members.iter().map(|member| member.server.address.clone()).collect();
     let plan = LoadPlan {
-        endpoints: authorities.iter().map(|authority| format!("{}://{authority}", scheme())).collect(),
+        endpoints: addresses.iter().map(|address| format!("{}://{address}", scheme())).collect(),
         pids: members.iter().map(|member| member.server.pid()).collect(),
         // Without a warmup, every write is counted, so the last revision is known.
         warmup: Duration::ZERO,
@@ -57,7 +57,7 @@ pub(super) async fn run(run: &mut Run<'_>, scenario: Scenario) -> anyhow::Result
         ..load_of(scenario, run.settings.load)
     };
 
-    let client = Client::connect(&members[0].server.authority).await?;
+    let client = Client::connect(&members[0].server.address).await?;
     if plan.workload == Workload::Put {
         // The other workloads write their keys themselves.
         let endpoint = plan.endpoints[0].clone();
@@ -66,7 +66,7 @@ pub(super) async fn run(run: &mut Run<'_>, scenario: Scenario) -> anyhow::Result
         client.commit_database().await?;
     }
 
-    let background = Background { plan: plan.clone(), authorities, cycle };
+    let background = Background { plan: plan.clone(), addresses, cycle };
     let (report, observed) = spawn_blocking(move || {
         load::run_beside(&background.plan, |end| local_runtime()?.block_on(background.run(end)))
     })
@@ -193,7 +193,7 @@ fn record_background(run: &mut Run<'_>, observed: Observed) -> anyhow::Result<()
 /// The work and the measurements beside the writes.
 struct Background {
     plan: LoadPlan,
-    authorities: Vec<String>,
+    addresses: Vec<String>,
     cycle: Duration,
 }
 
@@ -236,7 +236,7 @@ impl Background {
 
     /// Compacts as Kubernetes does: after each cycle, to the revision at the previous compaction.
     async fn compact(&self, begun: Instant, end: Instant) -> anyhow::Result<Vec<Duration>> {
-        let client = Client::connect(&self.authorities[0]).await?;
+        let client = Client::connect(&self.addresses[0]).await?;
         let mut revision = client.revision().await?;
         let mut durations = Vec::new();
 
@@ -257,7 +257,7 @@ impl Background {
     async fn count_and_list(&self, end: Instant) -> anyhow::Result<Vec<Duration>> {
         let mut durations = Vec::new();
         while self.plan.workload == Workload::WatchedTxn && Instant::now() < end {
-            let client = Client::connect(&self.authorities[durations.len() % self.authorities.len()]).await?;
+            let client = Client::connect(&self.addresses[durations.len() % self.addresses.len()]).await?;
             let started = Instant::now();
             client.list_in_pages(&self.plan.space, client.revision().await?, async |_| Ok(())).await?;
             durations.push(started.elapsed());

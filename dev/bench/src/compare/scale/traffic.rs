@@ -69,14 +69,14 @@ pub(super) struct Traffic {
 
 impl Traffic {
     /// Writes all keys, and then starts the updates.
-    pub async fn after_fill(authority: &str, workload: &Workload, watchers: usize) -> anyhow::Result<Self> {
-        let revisions = workload.fill(authority).await.context("cannot fill the store")?;
-        Self::start(authority, workload, revisions, watchers).await
+    pub async fn after_fill(address: &str, workload: &Workload, watchers: usize) -> anyhow::Result<Self> {
+        let revisions = workload.fill(address).await.context("cannot fill the store")?;
+        Self::start(address, workload, revisions, watchers).await
     }
 
     /// Starts the updates of keys that have these revisions.
     pub async fn start(
-        authority: &str,
+        address: &str,
         workload: &Workload,
         revisions: Vec<i64>,
         watchers: usize,
@@ -87,9 +87,9 @@ impl Traffic {
 
         for _ in 0..watchers {
             let observed = traffic.observed.clone();
-            let authority = authority.to_owned();
+            let address = address.to_owned();
             traffic.tasks.spawn_local(async move {
-                let Err(error) = watch(&authority, &observed).await;
+                let Err(error) = watch(&address, &observed).await;
                 eprintln!("a watch ended: {error:#}");
                 observed.failed_watches.update(|count| count + 1);
             });
@@ -97,8 +97,8 @@ impl Traffic {
 
         for updates in &workload.updates {
             let writer = Writer {
-                channel: Channel::connect(authority).await?,
-                method: Method::new(authority, "/etcdserverpb.KV/Txn")?,
+                channel: Channel::connect(address).await?,
+                method: Method::new(address, "/etcdserverpb.KV/Txn")?,
                 observed: traffic.observed.clone(),
                 calls: Semaphore::new(MAX_CALLS),
             };
@@ -194,10 +194,10 @@ impl Writer {
 }
 
 /// Watches all keys with their previous values, and checks that every revision arrives.
-async fn watch(authority: &str, observed: &Observed) -> anyhow::Result<std::convert::Infallible> {
+async fn watch(address: &str, observed: &Observed) -> anyhow::Result<std::convert::Infallible> {
     let send = |stream: &mut Duplex, request| stream.send(&pb::WatchRequest { request_union: Some(request) });
-    let channel = Channel::connect(authority).await?;
-    let mut stream = channel.open(&Method::new(authority, "/etcdserverpb.Watch/Watch")?).await?;
+    let channel = Channel::connect(address).await?;
+    let mut stream = channel.open(&Method::new(address, "/etcdserverpb.Watch/Watch")?).await?;
     let mut last = observed.revision.get();
     let create = pb::WatchCreateRequest {
         key: PREFIX.into(),

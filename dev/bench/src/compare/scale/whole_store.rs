@@ -28,10 +28,10 @@ pub fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> {
 async fn measure(bench: &Bench<'_>, which: usize, dir: &Path) -> anyhow::Result<Figures> {
     let plan = bench.server_plan(which, &dir.join("member"));
     let servers = [Member::start(&plan, None).await?.server];
-    let authority = &servers[0].authority;
+    let address = &servers[0].address;
     let gigabytes = bench.plan.scale.store_gb.unwrap_or(DEFAULT_STORE_GB);
-    Workload::large_objects(gigabytes, 0.0).fill(authority).await?;
-    Client::connect(authority).await?.commit_database().await?;
+    Workload::large_objects(gigabytes, 0.0).fill(address).await?;
+    Client::connect(address).await?.commit_database().await?;
 
     let cost = async |tool, args: &[&str]| {
         rustix::fs::sync();

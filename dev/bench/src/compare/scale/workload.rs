@@ -62,9 +62,9 @@ impl Workload {
     }
 
     /// Writes every key once, as fast as possible. Returns the revision of each.
-    pub async fn fill(&self, authority: &str) -> anyhow::Result<Vec<i64>> {
-        let method = Method::new(authority, "/etcdserverpb.KV/Put")?;
-        let channels = try_join_all((0..FILL_CONNECTIONS).map(|_| Channel::connect(authority))).await?;
+    pub async fn fill(&self, address: &str) -> anyhow::Result<Vec<i64>> {
+        let method = Method::new(address, "/etcdserverpb.KV/Put")?;
+        let channels = try_join_all((0..FILL_CONNECTIONS).map(|_| Channel::connect(address))).await?;
         let mut revisions = vec![0; self.keys as usize];
         let cells = std::cell::Cell::from_mut(&mut revisions[..]).as_slice_of_cells();
 
