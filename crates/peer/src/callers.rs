@@ -23,7 +23,7 @@ use types::{ClusterId, MemberId};
 
 use crate::RemoteCluster;
 use crate::endpoints::members_json;
-use crate::identity::{CLUSTER_ID, PEER_URLS, SERVER_FROM, text as header};
+use crate::identity::{ACCEPT_STARTING, CLUSTER_ID, PEER_URLS, SERVER_FROM, text as header};
 use crate::net::{Accepted, Acceptor, Listener};
 use crate::reply::{JSON, Reply, text, typed};
 use crate::server::ACCEPT_RETRY_DELAY;
@@ -61,11 +61,12 @@ pub async fn listen_for_callers(
     Ok(recorder.callers.lock().values().cloned().collect())
 }
 
-/// Runs `work`, and meanwhile answers every request on `listeners` with [`crate::AskError::Starting`]. The sockets stay
-/// open for the transport.
+/// Runs `work`, and meanwhile answers requests on `listeners` with [`crate::AskError::Starting`]. The sockets stay open
+/// for the transport. Only a member without data may do this.
 ///
-/// Only a member without data may do this. Upstream etcd and older releases of retcd take the answer for that of a member
-/// that is down, and stop waiting for what it knows.
+/// Upstream etcd and older releases of retcd would take that answer for the error of a member that is down, and end their
+/// own checks before a late member with data can object. Their requests for `/members` therefore get no response, and
+/// their connections close after `work`.
 pub async fn answer_starting_during<T>(listeners: &[Listener], work: impl Future<Output = T>) -> T {
     let recorder = Arc::new(Recorder { own: None, callers: Mutex::default() });
     let mut work = pin!(work);
@@ -98,7 +99,15 @@ impl Recorder {
 
     async fn serve(self: Arc<Self>, accepted: Accepted) {
         let Some(io) = accepted.secure().await else { return };
-        let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(self.answer(&request))));
+        let service = service_fn(|request: Request<Incoming>| {
+            let response = self.answer(&request);
+            async move {
+                match response {
+                    Some(response) => Ok::<_, Infallible>(response),
+                    None => std::future::pending().await,
+                }
+            }
+        });
 
         // A member whose connection fails dials again.
         let _ = hyper::server::conn::http1::Builder::new()
@@ -107,17 +116,23 @@ impl Recorder {
             .await;
     }
 
-    fn answer(&self, request: &Request<Incoming>) -> Response<Reply> {
+    /// Returns `None` if the sender must keep waiting.
+    fn answer(&self, request: &Request<Incoming>) -> Option<Response<Reply>> {
+        let asks_for_members = request.uri().path() == "/members";
         if let Some(own) = &self.own
-            && request.uri().path() == "/members"
+            && asks_for_members
         {
             let mut response = typed(JSON, members_json(&own.members));
             let id = HeaderValue::from_str(&own.id.to_string()).expect("an ID is hexadecimal");
             response.headers_mut().insert(CLUSTER_ID, id);
-            return response;
+            return Some(response);
         }
 
         let headers = request.headers();
+        if asks_for_members && !headers.contains_key(ACCEPT_STARTING) {
+            return None;
+        }
+
         let mut callers = self.callers.lock();
         if let Ok(id) = header(headers, &SERVER_FROM).parse()
             && let Ok(cluster) = header(headers, &CLUSTER_ID).parse()
@@ -126,19 +141,44 @@ impl Recorder {
         {
             callers.insert(id, Caller { id, cluster, peer_urls: header(headers, &PEER_URLS).to_owned() });
         }
-        text(StatusCode::SERVICE_UNAVAILABLE, STARTING)
+        Some(text(StatusCode::SERVICE_UNAVAILABLE, STARTING))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+
     use super::*;
     use crate::net::{Dialer, Socket};
     use crate::{AskError, Client, Log};
 
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn a_starting_member_leaves_the_query_of_another_release_unanswered() {
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        let listeners = [Listener::plain(Socket::Tcp(socket), "peer")];
+        let client = Client::new(Dialer::new(LIMIT, None), Log::silent());
+
+        let mut asker = TcpStream::connect(address).await.unwrap();
+        asker.write_all(b"GET /members HTTP/1.1\r\nHost: peer\r\n\r\n").await.unwrap();
+
+        // The response to a later request shows that the first one has had its turn.
+        let url = format!("http://{address}");
+        let later = answer_starting_during(&listeners, client.describe(&url, LIMIT));
+        let mut response = String::new();
+        let (later, read) = tokio::join!(later, timeout(LIMIT, asker.read_to_string(&mut response)));
+
+        assert!(matches!(later, Err(AskError::Starting(_))), "{later:?}");
+        assert!(read.is_ok(), "the connection has outlasted the checks");
+        assert_eq!(response, "");
+    }
+
     #[tokio::test]
     async fn a_starting_member_says_so_and_reports_no_cluster() {
-        const LIMIT: Duration = Duration::from_secs(60);
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", socket.local_addr().unwrap());
         let listeners = [Listener::plain(Socket::Tcp(socket), "peer")];

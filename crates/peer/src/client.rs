@@ -25,8 +25,8 @@ use types::{ClusterId, LeaseId, MemberId, Version};
 use crate::callers::STARTING;
 use crate::handler::{HashKv, HashKvError, LeaseError, LeaseTimes, PromoteError};
 use crate::identity::{
-    APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, KEY_COUNT, ORIGIN, SERVER_FROM, SPACE_SETTINGS,
-    bare_request, text as header,
+    ACCEPT_STARTING, APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, KEY_COUNT, ORIGIN, SERVER_FROM,
+    SPACE_SETTINGS, bare_request, text as header,
 };
 use crate::link::{Body, IdleLinks, Link, LinkError, LinkLimits, full, read_body};
 use crate::log::Log;
@@ -214,7 +214,8 @@ impl Client {
 
     /// Asks the member at this URL about its cluster and itself.
     pub async fn describe(&self, url: &str, limit: Duration) -> Result<Description, AskError> {
-        let answer = self.get(url, "/members", limit).await?;
+        let identify = |request: request::Builder| request.header(ACCEPT_STARTING, "true");
+        let answer = self.send(url, Method::GET, "/members", limit, Bytes::new(), identify).await?.ok()?;
         let members = members_of(&answer)?;
         let id = answer.cluster_id()?;
 

@@ -32,6 +32,9 @@ pub(crate) const SPACE_SETTINGS: HeaderName = HeaderName::from_static("x-retcd-s
 pub(crate) const KEY_COUNT: HeaderName = HeaderName::from_static("x-retcd-key-count");
 /// The header that identifies the data from which the responding member began. Only retcd sends this header.
 pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-retcd-origin");
+/// The header with which a request for `/members` says that its sender does not take [`crate::AskError::Starting`] for
+/// the error of a member that is down. Only retcd sends this header.
+pub(crate) const ACCEPT_STARTING: HeaderName = HeaderName::from_static("x-retcd-accept-starting");
 pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
