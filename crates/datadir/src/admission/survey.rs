@@ -179,7 +179,7 @@ async fn ask(directory: &Directory, client: &Client, urls: Vec<String>) -> Optio
     }
 }
 
-/// Returns the first answer at any of a peer's URLs, or the last error.
+/// Returns the first answer at any of a peer's URLs, or the last error. A peer that is starting at one URL is not down.
 async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Result<Answer, AskError> {
     let mut queries: FuturesUnordered<_> =
         urls.iter().map(|url| client.describe(url, directory.request_timeout)).collect();
@@ -197,6 +197,7 @@ async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Res
                     steady_for: Duration::ZERO,
                 });
             }
+            Err(_) if matches!(last_error, AskError::Starting(_)) => {}
             Err(error) => last_error = error,
         }
     }
@@ -319,9 +320,31 @@ impl<'a> Poller<'a> {
 
 #[cfg(test)]
 mod tests {
+    use peer::net::{Dialer, Socket};
     use types::ClusterId;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_starting_peer_is_not_down_because_its_other_url_fails() {
+        const LIMIT: Duration = Duration::from_secs(60);
+        let starting = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let failing = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [starting.local_addr(), failing.local_addr()]
+            .map(|address| format!("http://{}", address.unwrap()));
+        let listeners = [Listener::plain(Socket::Tcp(starting), "peer")];
+        let client = Client::new(Dialer::new(LIMIT, None), peer::Log::silent());
+        let directory = Directory { request_timeout: LIMIT, ..Directory::default() };
+
+        let fail_last = async {
+            let _connection = failing.accept().await.unwrap();
+            client.describe(&urls[0], LIMIT).await.unwrap_err();
+        };
+        let both = async { tokio::join!(query(&directory, &client, urls.to_vec()), fail_last) };
+        let (result, ()) = peer::answer_starting_during(&listeners, both).await;
+
+        assert!(matches!(result, Err(AskError::Starting(_))), "{result:?}");
+    }
 
     #[test]
     fn only_a_new_member_to_which_nobody_could_object_does_not_wait_for_a_starting_peer() {
