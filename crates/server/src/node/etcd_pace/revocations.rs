@@ -8,15 +8,16 @@
 //!
 //! Expiry waits for no follower, which would release locks later than an etcd leader does. While a quorum needs etcd, it
 //! takes as long as etcd would on the disk of this member's database. It exceeds etcd's 1,000 leases per second only if
-//! every member, learners included, has answered that it runs retcd.
+//! every member, learners included, has just answered that it runs retcd.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use member::leases::expiry::Pace;
 use membership::Member;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use types::MemberId;
@@ -28,6 +29,9 @@ use crate::node::Node;
 const WINDOW: u64 = 4;
 /// For how long the list of voters is used.
 const LIST_VALID_FOR: Duration = Duration::from_secs(2);
+/// For how long expiry relies on the answers that all members run retcd. It exceeds [`LIST_VALID_FOR`], so that new answers
+/// arrive in time during a mass expiry.
+const ONLY_RETCD_VALID_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct RevocationPace {
@@ -36,11 +40,16 @@ pub(crate) struct RevocationPace {
     applied: AtomicU64,
     /// How many of them etcd has applied, or `None` if there is no etcd member to wait for.
     confirmed: watch::Sender<Option<u64>>,
-    /// [`Voters::is_only_retcd`], as of the last answers.
-    is_only_retcd: AtomicBool,
+    /// When the members were last asked, if all of them answered that they run retcd.
+    only_retcd_at: Mutex<Option<Instant>>,
 }
 
 impl RevocationPace {
+    /// Old answers do not count, because nobody asks while no lease is revoked, and etcd may have replaced a member since.
+    fn is_only_retcd(&self) -> bool {
+        self.only_retcd_at.lock().is_some_and(|asked_at| asked_at.elapsed() < ONLY_RETCD_VALID_FOR)
+    }
+
     /// Counts a revocation that this member has applied. Returns what its response must wait for.
     pub(crate) fn delay(
         &self,
@@ -68,7 +77,7 @@ pub(crate) fn note_expiry(node: &Node) {
 
 pub(crate) fn expiry_pace(node: &Node) -> Pace {
     let pace = &node.parts().revocation_pace;
-    if pace.is_only_retcd.load(SeqCst) {
+    if pace.is_only_retcd() {
         return Pace::Retcd;
     }
 
@@ -85,8 +94,9 @@ pub(crate) async fn run(node: Node) {
     loop {
         pace.wanted.notified().await;
         if Instant::now() >= valid_until {
+            let asked_at = Instant::now();
             voters = Voters::ask(&node).await;
-            pace.is_only_retcd.store(voters.is_only_retcd(), SeqCst);
+            *pace.only_retcd_at.lock() = voters.is_only_retcd().then_some(asked_at);
             valid_until = Instant::now() + LIST_VALID_FOR;
         }
 
@@ -188,6 +198,19 @@ mod tests {
                 assert_eq!(voters.total, if is_learner { 1 } else { 2 });
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_answers_do_not_lift_etcds_rate_of_expiry() {
+        let pace = RevocationPace::default();
+        assert!(!pace.is_only_retcd());
+
+        *pace.only_retcd_at.lock() = Some(Instant::now());
+        tokio::time::advance(LIST_VALID_FOR).await;
+        assert!(pace.is_only_retcd(), "the rate holds while the members are asked again");
+
+        tokio::time::advance(ONLY_RETCD_VALID_FOR - LIST_VALID_FOR).await;
+        assert!(!pace.is_only_retcd());
     }
 
     #[tokio::test(start_paused = true)]
