@@ -122,6 +122,8 @@ pub struct Store {
     pub(crate) writer: Mutex<BytesArena>,
     /// The hashes of recent compactions, in ascending order of revision.
     pub(crate) hashes: Mutex<Vec<HashKv>>,
+    /// Held by the one hash that may use memory for a long list of records. Nobody waits for it.
+    pub(crate) kept_list_permit: Mutex<()>,
     /// The range responses that are being streamed to clients and still have to look up records in the index.
     pub(crate) unread: Unread,
     pub(crate) counters: Counters,
@@ -217,9 +219,17 @@ impl Store {
         report_progress: &mut dyn FnMut(f64),
     ) -> Result<(Self, Restored), ReadError> {
         let (state, restored) = restore(&backend, &*threads, report_progress)?;
-        let (writer, hashes) = (Mutex::default(), Mutex::new(Vec::new()));
-        let (state, counters, unread) = (RwLock::new(state), Counters::default(), Unread::default());
-        Ok((Self { backend, threads, state, writer, hashes, unread, counters }, restored))
+        let store = Self {
+            backend,
+            threads,
+            state: RwLock::new(state),
+            writer: Mutex::default(),
+            hashes: Mutex::default(),
+            kept_list_permit: Mutex::default(),
+            unread: Unread::default(),
+            counters: Counters::default(),
+        };
+        Ok((store, restored))
     }
 
     /// Replaces the database with a received one. Combines [`Store::read_received`] and [`Store::replace_by`].
