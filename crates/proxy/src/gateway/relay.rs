@@ -16,8 +16,9 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::Semaphore;
 
 const BUFFER_BYTES: usize = 16 << 10;
-/// Bounds the file descriptors and the kernel memory that slow readers can occupy.
-const MAX_PIPES: usize = 16;
+/// Bounds the file descriptors and the kernel memory that slow readers can occupy. Four pipes take 1/16 of the default
+/// `pipe-user-pages-soft`, which all processes of the user share.
+const MAX_PIPES: usize = 4;
 
 /// The pipes that all connections share.
 pub(super) struct Relay {
@@ -66,9 +67,13 @@ impl Relay {
         loop {
             from.readable().await?;
 
-            let Ok(_permit) = self.permits.try_acquire() else { return Ok(0) };
+            let Ok(permit) = self.permits.try_acquire() else { return Ok(0) };
             let reused = self.empty_pipes.lock().pop();
-            let Ok(pipe) = reused.map_or_else(SplicePipe::new, Ok) else { return Ok(0) };
+            let Ok(pipe) = reused.map_or_else(SplicePipe::new, Ok) else {
+                // Continue with fewer pipes, instead of asking the kernel again after every buffer.
+                permit.forget();
+                return Ok(0);
+            };
 
             let filled = from.try_io(Interest::READABLE, || pipe.fill(from));
             if let Ok(len) = filled {
@@ -140,8 +145,9 @@ mod tests {
         let relay = Relay::default();
         check_echo(&relay).await;
 
-        assert_eq!(relay.empty_pipes.lock().is_empty(), SplicePipe::new().is_err());
-        assert_eq!(relay.permits.available_permits(), MAX_PIPES);
+        let has_pipes = SplicePipe::new().is_ok();
+        assert_eq!(relay.empty_pipes.lock().is_empty(), !has_pipes);
+        assert_eq!(relay.permits.available_permits(), if has_pipes { MAX_PIPES } else { 0 });
     }
 
     #[tokio::test]

@@ -17,11 +17,16 @@ pub struct SplicePipe {
 }
 
 impl SplicePipe {
-    /// Creates an empty pipe.
+    /// Creates an empty pipe of 1 MiB. Fails unless the user's `pipe-user-pages-soft` has room for as much again, because
+    /// at that limit every new pipe of the user gets only one or two pages.
     pub fn new() -> io::Result<Self> {
+        let _headroom = Self::with_capacity(PIPE_BYTES)?;
+        Self::with_capacity(PIPE_BYTES)
+    }
+
+    fn with_capacity(bytes: usize) -> io::Result<Self> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
-        // If this is refused, the pipe keeps its default size.
-        let _ = fcntl_setpipe_size(&writer, PIPE_BYTES);
+        fcntl_setpipe_size(&writer, bytes)?;
         Ok(Self { reader, writer })
     }
 
@@ -33,5 +38,20 @@ impl SplicePipe {
     /// Moves at most `len` bytes from the pipe to `socket`, and returns their number.
     pub fn drain(&self, socket: impl AsFd, len: usize) -> io::Result<usize> {
         Ok(splice(&self.reader, None, socket, None, len, SpliceFlags::NONBLOCK)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::pipe::fcntl_getpipe_size;
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_has_its_full_size_or_is_refused() {
+        if let Ok(pipe) = SplicePipe::new() {
+            assert_eq!(fcntl_getpipe_size(&pipe.writer).unwrap(), PIPE_BYTES);
+        }
+        assert!(SplicePipe::with_capacity(usize::MAX).is_err());
     }
 }
