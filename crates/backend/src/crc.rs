@@ -48,7 +48,8 @@ mod tests {
         let bytes: Vec<u8> = (0..7 * BLOCK_BYTES).map(|index| (index % 251) as u8).collect();
 
         for size in [1, 17, 500, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 3 * BLOCK_BYTES + 5] {
-            let (mut crc, mut expected) = (BufferedCrc::default(), 0);
+            let mut crc = BufferedCrc::default();
+            let mut expected = 0;
             for piece in bytes.chunks(size) {
                 crc.update(piece);
                 crc.update(&[]);

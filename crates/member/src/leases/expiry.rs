@@ -234,7 +234,7 @@ fn key_count_if_expired(host: &impl Host, lease: LeaseId) -> Option<usize> {
     let later = expiry_time(host) + Duration::from_secs(1);
     let lessor = host.shared().lessor.lock();
     let remaining_seconds = lessor.time_to_live(lease, later)?.remaining_seconds?;
-    lessor.key_count(lease).filter(|_| remaining_seconds < 0)
+    if remaining_seconds < 0 { lessor.key_count(lease) } else { None }
 }
 
 #[cfg(test)]

@@ -120,7 +120,8 @@ impl Page {
 
     /// Returns the number of keys from the bookmark on, if `key` is at or after the bookmark.
     pub(super) fn count_from(&self, key: Key<'_>) -> Option<usize> {
-        self.ahead.as_ref().filter(|ahead| !key.is_less_than(&ahead.start)).map(|ahead| ahead.count)
+        let ahead = self.ahead.as_ref()?;
+        if key.is_less_than(&ahead.start) { None } else { Some(ahead.count) }
     }
 
     /// Records that the walk has reached the limit, and has counted `counted` keys before `next_key`. Only the first

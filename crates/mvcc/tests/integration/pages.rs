@@ -165,7 +165,8 @@ impl Machine {
     }
 
     fn step(&mut self) {
-        let (store, newest) = (self.store.clone(), self.newest());
+        let store = self.store.clone();
+        let newest = self.newest();
         match self.random.below(50) {
             0 => self.replace(),
             1 => self.compact(),

@@ -55,12 +55,14 @@ pub(crate) fn start(
     }
 
     log::info!("starting initial election tick advance", "election-ticks" => election_ticks);
-    let (own, own_gate) = (node.clone(), gate.clone());
+    let own = node.clone();
+    let own_gate = gate.clone();
     workers.spawn_on(0, move || advance_timer(own, own_gate, election_ticks));
 
     let peers: Vec<Member> = directory.other_voters().cloned().collect();
     if directory.state == State::New && peers.iter().all(|peer| peer.id > directory.id) {
-        let (own, own_gate) = (node.clone(), gate.clone());
+        let own = node.clone();
+        let own_gate = gate.clone();
         workers.spawn_on(0, move || campaign_first(own, own_gate, peers));
     }
 }

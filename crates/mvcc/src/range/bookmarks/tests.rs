@@ -163,7 +163,8 @@ fn a_page_with_a_bookmark_is_cheap_enough_for_a_worker() {
 #[test]
 fn the_oldest_bookmarks_are_dropped_at_either_limit() {
     let revisions_left = |added: usize, key_bytes: usize| {
-        let (bookmarks, key) = (Bookmarks::default(), Bytes::from(vec![b'k'; key_bytes]));
+        let bookmarks = Bookmarks::default();
+        let key = Bytes::from(vec![b'k'; key_bytes]);
         for revision in 0..added as i64 {
             let bookmark = Bookmark { revision, start: key.clone(), end: Some(key.clone()), count: 0 };
             bookmarks.replace(None, Some(bookmark));

@@ -102,33 +102,32 @@ impl Intake {
     /// Validates a create request and checks the client's permission. Returns the cluster's response header, or the
     /// cancel reason to send to the client.
     async fn check(&self, request: &pb::WatchCreateRequest) -> Result<pb::ResponseHeader, String> {
-        let (key, end) = (&request.key, &request.range_end);
         if request.start_revision < 0 {
             return Err("etcdserver: mvcc: required revision has been compacted".to_owned());
         }
         // Choose what to read. For a client with an auth token, read the whole watched range, which checks the client's
         // permission. For an anonymous client, one key is enough to learn the current revision. Its permission needs no
         // check here, because the cluster rejects anonymous watches if authentication is enabled.
-        let (key, range_end, everything) = match (&self.token, key.is_empty()) {
-            (Some(_), false) => (key.clone(), end.clone(), true),
-            (Some(_), true) => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"), true),
-            (None, false) => (key.clone(), Bytes::new(), false),
-            (None, true) => (Bytes::from_static(b"\0"), Bytes::new(), false),
-        };
-        let read = pb::RangeRequest {
-            key,
-            range_end,
+        let mut read = pb::RangeRequest {
+            key: if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key.clone() },
             serializable: true,
-            count_only: everything,
-            keys_only: !everything,
             limit: 1,
             ..Default::default()
         };
+        if self.token.is_some() {
+            read.range_end =
+                if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.range_end.clone() };
+            read.count_only = true;
+        } else {
+            read.keys_only = true;
+        }
         let answer = self.upstream.range(&self.client, read).await.map_err(|error| error.to_string())?;
-        let (key, end) = (&request.key[..], &request.range_end[..]);
-        match end.is_empty() || end > key || end == b"\0" {
-            true => Ok(answer.header.unwrap_or_default()),
-            false => Err(String::new()),
+
+        let end = &request.range_end[..];
+        if end.is_empty() || end > &request.key[..] || end == b"\0" {
+            Ok(answer.header.unwrap_or_default())
+        } else {
+            Err(String::new())
         }
     }
 
