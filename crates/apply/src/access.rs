@@ -89,7 +89,7 @@ impl<Name: AsRef<[u8]>> Access<'_, Name> {
     /// # Errors
     /// Fails if the user may not write one of the keys.
     pub fn writes_keys_of(&self, lease: LeaseId) -> Verdict {
-        self.keys_of(lease, |key| self.auth.may_write(self.who, key, b""))
+        self.keys_of(lease, |key, range_end| self.auth.may_write(self.who, key, range_end))
     }
 
     /// Checks that the user may read every key attached to a lease. This is required to list the lease or its keys.
@@ -97,13 +97,74 @@ impl<Name: AsRef<[u8]>> Access<'_, Name> {
     /// # Errors
     /// Fails if the user may not read one of the keys.
     pub fn reads_keys_of(&self, lease: LeaseId) -> Verdict {
-        self.keys_of(lease, |key| self.auth.may_read(self.who, key, b""))
+        self.keys_of(lease, |key, range_end| self.auth.may_read(self.who, key, range_end))
     }
 
-    fn keys_of(&self, lease: LeaseId, may: impl Fn(&[u8]) -> Verdict) -> Verdict {
+    fn keys_of(&self, lease: LeaseId, may: impl Fn(&[u8], &[u8]) -> Verdict) -> Verdict {
         if lease == LeaseId::default() || self.auth.may_administrate(Some(self.who)).is_ok() {
             return Ok(());
         }
-        self.lessor.keys(lease).unwrap_or_default().iter().try_for_each(|key| may(key))
+
+        // One permission usually covers all keys. Checking each would make it quadratic to attach them.
+        let mut keys = self.lessor.attached(lease);
+        if let Some(first) = keys.next()
+            && let Some(last) = keys.next_back()
+            && may(first, &[last, b"\0"].concat()).is_ok()
+        {
+            return Ok(());
+        }
+        self.lessor.attached(lease).try_for_each(|key| may(key, b""))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use auth::{Permission, PermissionKind, Role, User};
+    use bytes::Bytes;
+
+    use super::*;
+
+    /// Returns a store whose user `u` may read and write the keys `a`, `b` and `d`.
+    fn store() -> AuthStore {
+        let range = |key: &'static str, range_end: &'static str| Permission {
+            kind: PermissionKind::ReadWrite,
+            key: key.into(),
+            range_end: range_end.into(),
+        };
+        let role = Role { name: "r".into(), permissions: vec![range("a", "c"), range("d", "")] };
+        let user = User { name: "u".into(), roles: vec!["r".into()], ..User::default() };
+        let settings = [
+            (Bytes::from("authEnabled"), auth::encode_enabled(true)),
+            (Bytes::from("authRevision"), auth::encode_revision(1)),
+        ];
+        AuthStore::load(settings, [("u".into(), user.encode())], [("r".into(), role.encode())]).unwrap()
+    }
+
+    #[test]
+    fn a_lease_needs_the_permission_for_each_of_its_keys_and_for_no_other() {
+        let auth = store();
+        let who = Identity { username: "u", revision: 1 };
+
+        for (keys, is_allowed) in [
+            ("", true),
+            ("ab", true),
+            ("abd", true),
+            ("c", false),
+            ("bc", false),
+            ("acd", false),
+            ("de", false),
+        ] {
+            let mut lessor = Lessor::new(lease::Options::default());
+            lessor.grant(LeaseId(7), 60, Duration::ZERO).unwrap();
+            for key in keys.bytes() {
+                lessor.attach(&[key], LeaseId(7)).unwrap();
+            }
+
+            let access = Access { auth: &auth, lessor: &lessor, who: &who };
+            assert_eq!(access.writes_keys_of(LeaseId(7)).is_ok(), is_allowed, "{keys}");
+            assert_eq!(access.reads_keys_of(LeaseId(7)).is_ok(), is_allowed, "{keys}");
+        }
     }
 }

@@ -48,11 +48,12 @@ impl KeySet {
     }
 
     /// Returns the keys in ascending order.
-    pub(crate) fn sorted(&self) -> Vec<&Arc<[u8]>> {
-        match self {
-            Self::Empty => Vec::new(),
-            Self::One(only) => vec![only],
-            Self::Many(set) => set.iter().collect(),
-        }
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
+        let (one, many) = match self {
+            Self::Empty => (None, None),
+            Self::One(only) => (Some(only), None),
+            Self::Many(set) => (None, Some(set)),
+        };
+        one.into_iter().chain(many.into_iter().flatten()).map(|key| &key[..])
     }
 }

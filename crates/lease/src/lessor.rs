@@ -238,13 +238,12 @@ impl Lessor {
     /// with the lease's record.
     pub fn revoke(&mut self, id: LeaseId) -> Option<Vec<Bytes>> {
         let lease = self.leases.remove(&id.0)?;
-        let keys = lease.keys.sorted();
-        for key in &keys {
-            let owner = self.lease_by_key.remove(&key[..]);
+        for key in lease.keys.iter() {
+            let owner = self.lease_by_key.remove(key);
             debug_assert_eq!(owner, Some(id.0), "a revocation deletes a key of another lease");
         }
         self.drop_stale_entries();
-        Some(keys.into_iter().map(|key| Bytes::copy_from_slice(key)).collect())
+        Some(lease.keys.iter().map(Bytes::copy_from_slice).collect())
     }
 
     /// Attaches a key to a lease, detaching it from its previous lease if necessary.
@@ -301,7 +300,12 @@ impl Lessor {
     /// Returns the keys attached to a lease, in ascending order.
     pub fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
         let lease = self.leases.get(&id.0)?;
-        Some(lease.keys.sorted().into_iter().map(|key| Bytes::copy_from_slice(key)).collect())
+        Some(lease.keys.iter().map(Bytes::copy_from_slice).collect())
+    }
+
+    /// Like [`keys`](Self::keys), without copying them. An unknown lease has none.
+    pub fn attached(&self, id: LeaseId) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.leases.get(&id.0).into_iter().flat_map(|lease| lease.keys.iter())
     }
 
     /// Returns the number of keys attached to a lease.
