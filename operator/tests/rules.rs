@@ -63,11 +63,12 @@ fn invalid_specs_are_refused_with_advice() {
     check(json!({"tls": {"secret": "s", "issuer": {"name": "i"}}}), "choose one of secret and issuer");
     check(json!({"tls": {"secret": "s", "extraNames": ["a.example"]}}), "issue it with those names");
     check(json!({"adopt": {"statefulSet": "demo"}}), "different names");
-    check(json!({"quotas": [{"prefix": "/a/"}]}), "set maxKeys, maxBytes or both");
+    check(json!({"quotas": [{"prefix": "/a/"}]}), "set maxKeys, maxBytes or writeRate");
     check(json!({"quotas": [{"prefix": "__retcd/quota/a", "maxKeys": 1}]}), "cannot be limited");
     // In Kubernetes, 500m is half a byte.
     for size in ["500m", "20%", "1.5", "-1"] {
         check(json!({"quotas": [{"prefix": "/a/", "maxBytes": size}]}), "such as 500Mi");
+        check(json!({"quotas": [{"prefix": "/a/", "writeRate": size}]}), "such as 100Ki");
     }
     check(json!({"program": "etcd", "quotas": [{"prefix": "/a/", "maxKeys": 1}]}), "only retcd enforces");
     check(json!({"version": "v3.6.4"}), "without a leading v");

@@ -89,7 +89,11 @@ static CONNECTION: Table = &[
 
 /// The hints for the error of a command.
 static ERRORS: Table = &[
-    // This row is first, because the message quotes a prefix, which could match another row.
+    // These two rows are first, because their messages quote a prefix, which could match another row.
+    (
+        &[prefix_quota::RATE_REFUSAL],
+        "The write was not applied. Wait, and then repeat it: deleting keys does not help. To find the client that writes too fast, run as root: etcdctl top",
+    ),
     (
         &[prefix_quota::REFUSAL],
         "The write was not applied, and other prefixes are not affected. To see the rule and its use, run: etcdctl quota list",

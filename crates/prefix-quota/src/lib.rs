@@ -10,9 +10,19 @@
 //!
 //! `version` and at least one limit are required. An unknown field makes the rule unreadable, because a misspelled
 //! limit must not go unnoticed. Members count and enforce in `apply::prefix_quotas`.
+//!
+//! A rule can also limit the rate of written bytes. That limit has its own key, [`RATE_PREFIX`] followed by the limited
+//! prefix, because a member of retcd 0.9.0 would drop the whole rule for a new field:
+//!
+//! ```text
+//! {"version":1,"bytes_per_second":102400,"each_child":true,"mode":"warn"}
+//! ```
+//!
+//! Such a member protects this key like a rule, and reports it as unreadable. Either key can exist without the other.
 
 #![forbid(unsafe_code)]
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -21,6 +31,10 @@ use thiserror::Error;
 pub const RULE_PREFIX: &[u8] = b"__retcd/quota/";
 /// The end of the key range that [`RULE_PREFIX`] starts.
 pub const RULE_RANGE_END: &[u8] = b"__retcd/quota0";
+/// The prefix of the rule keys that hold write rates. No other rule has such a key, because its prefix would be reserved.
+pub const RATE_PREFIX: &[u8] = b"__retcd/quota/__retcd/quota/write-rate/";
+/// The lowest write rate, in bytes per second. It allows about three small writes in that time.
+pub const MIN_WRITE_RATE: u64 = 1000;
 /// The number of rule keys that a member reads, in key order. It reports and ignores further keys.
 pub const MAX_RULES: usize = 1024;
 /// The maximum length of a rule's prefix.
@@ -31,6 +45,8 @@ pub const MAX_VALUE_BYTES: usize = 4096;
 pub(crate) const MAX_CHILD_NAME_BYTES: usize = 256;
 /// The start of the error message for a write that a rule refuses. The gRPC code is `ResourceExhausted`.
 pub const REFUSAL: &str = "retcd: prefix quota exceeded";
+/// Like [`REFUSAL`], for a write that exceeds a write rate. The same write can succeed later.
+pub const RATE_REFUSAL: &str = "retcd: prefix write rate exceeded";
 
 const VERSION: u64 = 1;
 /// The maximum length of the JSON parser's message, which can quote the value.
@@ -70,6 +86,8 @@ pub struct Rule {
     pub max_keys: Option<u64>,
     /// The maximum total size of the live keys' stored records: key, value and revision metadata.
     pub max_bytes: Option<u64>,
+    /// The bytes per second that the writes through each member may add to the history.
+    pub write_rate: Option<u64>,
     /// Whether the limits apply to each child of the prefix separately ([`child_of`]), instead of to their sum.
     pub each_child: bool,
     pub mode: Mode,
@@ -84,8 +102,10 @@ pub enum RuleError {
     PrefixTooLong,
     #[error("the keys under __retcd/quota/ hold the rules and cannot be limited")]
     ReservedPrefix,
-    #[error("the rule sets neither a limit on keys nor a limit on bytes")]
+    #[error("the rule sets no limit")]
     NoLimit,
+    #[error("the write rate is a size per second, and must be at least {MIN_WRITE_RATE} bytes")]
+    RateTooLow,
     #[error("the value is longer than {MAX_VALUE_BYTES} bytes")]
     ValueTooLong,
     #[error("the rule has format version {0}, and this release reads only version {VERSION}")]
@@ -115,6 +135,24 @@ struct Stored {
     mode: Option<String>,
 }
 
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct StoredRate {
+    version: u64,
+    bytes_per_second: u64,
+    #[serde(default)]
+    each_child: bool,
+    mode: Option<String>,
+}
+
+/// One of the two keys of a rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub key: Vec<u8>,
+    /// `None` if the key must not exist.
+    pub value: Option<Vec<u8>>,
+}
+
 impl Rule {
     /// Checks that members would accept this rule.
     pub fn validate(&self) -> Result<(), RuleError> {
@@ -122,57 +160,129 @@ impl Rule {
             Err(RuleError::PrefixTooLong)
         } else if is_rule_key(&self.prefix) {
             Err(RuleError::ReservedPrefix)
-        } else if self.max_keys.is_none() && self.max_bytes.is_none() {
+        } else if !self.limits_size() && self.write_rate.is_none() {
             Err(RuleError::NoLimit)
+        } else if self.write_rate.is_some_and(|rate| rate < MIN_WRITE_RATE) {
+            Err(RuleError::RateTooLow)
         } else {
             Ok(())
         }
     }
 
-    /// Returns the key that stores this rule.
+    fn limits_size(&self) -> bool {
+        self.max_keys.is_some() || self.max_bytes.is_some()
+    }
+
+    /// Returns what to write, in one transaction, to replace any rule for the prefix with this one.
+    pub fn entries(&self) -> [Entry; 2] {
+        let rate = self.write_rate.map(|bytes_per_second| {
+            let mode = Some(self.mode.name().to_owned());
+            encode(&StoredRate { version: VERSION, bytes_per_second, each_child: self.each_child, mode })
+        });
+        [
+            Entry { key: self.key(), value: self.limits_size().then(|| self.value()) },
+            Entry { key: rate_key(&self.prefix), value: rate },
+        ]
+    }
+
+    /// Returns the key that stores the limits on keys and bytes.
     pub fn key(&self) -> Vec<u8> {
         rule_key(&self.prefix)
     }
 
-    /// Returns the value that stores this rule. Equal rules have equal values.
+    /// Returns the value that stores the limits on keys and bytes. Equal rules have equal values.
     pub fn value(&self) -> Vec<u8> {
         let Self { max_keys, max_bytes, each_child, .. } = *self;
         let mode = Some(self.mode.name().to_owned());
-        serde_json::to_vec(&Stored { version: VERSION, max_keys, max_bytes, each_child, mode })
-            .expect("numbers and strings can be serialized")
+        encode(&Stored { version: VERSION, max_keys, max_bytes, each_child, mode })
     }
 
-    /// Reads a stored rule. A byte order mark and surrounding whitespace are ignored.
+    /// Reads the limits that one key stores; see [`combine`]. A byte order mark and surrounding whitespace are ignored.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, RuleError> {
-        let prefix = key.strip_prefix(RULE_PREFIX).ok_or(RuleError::NotARuleKey)?;
-        if value.len() > MAX_VALUE_BYTES {
-            return Err(RuleError::ValueTooLong);
-        }
-        let value = value.strip_prefix(b"\xef\xbb\xbf").unwrap_or(value);
-        // Read the version first, because another version may have other fields.
-        let Versioned { version } = serde_json::from_slice(value).map_err(malformed)?;
-        if version != VERSION {
-            return Err(RuleError::UnknownVersion(version));
-        }
-        let Stored { max_keys, max_bytes, each_child, mode, .. } =
-            serde_json::from_slice(value).map_err(malformed)?;
-        let mode = match mode {
-            Some(name) => Mode::parse(&name).ok_or(RuleError::UnknownMode)?,
-            None => Mode::default(),
+        let prefix = limited_prefix(key).ok_or(RuleError::NotARuleKey)?.to_vec();
+
+        let rule = if key.starts_with(RATE_PREFIX) {
+            let StoredRate { bytes_per_second, each_child, mode, .. } = parse(value)?;
+            Self {
+                prefix,
+                write_rate: Some(bytes_per_second),
+                each_child,
+                mode: parse_mode(mode)?,
+                ..Self::default()
+            }
+        } else {
+            let Stored { max_keys, max_bytes, each_child, mode, .. } = parse(value)?;
+            Self { prefix, max_keys, max_bytes, write_rate: None, each_child, mode: parse_mode(mode)? }
         };
-        let rule = Self { prefix: prefix.to_vec(), max_keys, max_bytes, each_child, mode };
         rule.validate()?;
         Ok(rule)
     }
+}
+
+/// Joins the results of [`Rule::decode`] into one rule for each prefix, ordered by prefix. If the two keys of a rule
+/// disagree about `each_child` or the mode, the key with the limits on keys and bytes decides.
+pub fn combine(mut parts: Vec<Rule>) -> Vec<Rule> {
+    parts.sort_by(|one, other| (&one.prefix, one.write_rate).cmp(&(&other.prefix, other.write_rate)));
+    parts.dedup_by(|rate, kept| {
+        let is_same = rate.prefix == kept.prefix;
+        if is_same {
+            kept.write_rate = rate.write_rate;
+        }
+        is_same
+    });
+    parts
+}
+
+fn encode(stored: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(stored).expect("numbers and strings can be serialized")
+}
+
+fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, RuleError> {
+    if value.len() > MAX_VALUE_BYTES {
+        return Err(RuleError::ValueTooLong);
+    }
+
+    let value = value.strip_prefix(b"\xef\xbb\xbf").unwrap_or(value);
+    // Read the version first, because another version may have other fields.
+    let Versioned { version } = serde_json::from_slice(value).map_err(malformed)?;
+    if version != VERSION {
+        return Err(RuleError::UnknownVersion(version));
+    }
+    serde_json::from_slice(value).map_err(malformed)
+}
+
+fn parse_mode(name: Option<String>) -> Result<Mode, RuleError> {
+    name.map_or(Ok(Mode::default()), |name| Mode::parse(&name).ok_or(RuleError::UnknownMode))
 }
 
 fn malformed(error: serde_json::Error) -> RuleError {
     RuleError::Malformed(gotext::quote(error.to_string().chars().take(MAX_DETAIL_CHARS).collect::<String>()))
 }
 
-/// Returns the key that stores the rule for `prefix`.
+/// Returns the key that stores the limits on the keys and bytes under `prefix`.
 pub fn rule_key(prefix: &[u8]) -> Vec<u8> {
     [RULE_PREFIX, prefix].concat()
+}
+
+/// Returns the key that stores the write rate for `prefix`.
+pub fn rate_key(prefix: &[u8]) -> Vec<u8> {
+    [RATE_PREFIX, prefix].concat()
+}
+
+/// Returns both keys that can belong to the rule for `prefix`.
+pub fn keys_of(prefix: &[u8]) -> [Vec<u8>; 2] {
+    [rule_key(prefix), rate_key(prefix)]
+}
+
+/// Returns the prefix that a rule key limits, or `None` for another key.
+pub fn limited_prefix(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(RATE_PREFIX).or_else(|| key.strip_prefix(RULE_PREFIX))
+}
+
+/// Cuts off a rule key one byte after the longest valid prefix. All keys that start with a cut key are unreadable.
+pub fn truncated(key: &[u8]) -> &[u8] {
+    let excess = limited_prefix(key).map_or(0, |prefix| prefix.len().saturating_sub(MAX_PREFIX_BYTES + 1));
+    &key[..key.len() - excess]
 }
 
 /// Returns whether `key` is reserved for a rule.
@@ -218,11 +328,35 @@ mod tests {
             prefix: b"/tenants/".to_vec(),
             max_keys: Some(1000),
             max_bytes: Some(1 << 20),
+            write_rate: None,
             each_child: true,
             mode: Mode::Warn,
         };
         assert_eq!((&rule.key()[..], &rule.value()[..]), (KEY, VERSION_1));
         assert_eq!(Rule::decode(KEY, VERSION_1), Ok(rule));
+    }
+
+    #[test]
+    fn a_write_rate_has_its_own_key_and_leaves_the_other_value_unchanged() {
+        const RATE_KEY: &[u8] = b"__retcd/quota/__retcd/quota/write-rate//tenants/";
+        const RATE_VERSION_1: &[u8] = include_bytes!("../tests/fixtures/write-rate-v1.json");
+        let sizes = Rule::decode(KEY, VERSION_1).unwrap();
+        let both = Rule { write_rate: Some(100 << 10), ..sizes.clone() };
+        let rate = Rule { max_keys: None, max_bytes: None, ..both.clone() };
+        let entry = |key: &[u8], value: &[u8]| Entry { key: key.to_vec(), value: Some(value.to_vec()) };
+
+        assert_eq!(both.entries(), [entry(KEY, VERSION_1), entry(RATE_KEY, RATE_VERSION_1)]);
+        assert_eq!(rate.entries()[0].value, None);
+        assert_eq!(sizes.entries()[1].value, None);
+        assert!(is_rule_key(RATE_KEY));
+
+        assert_eq!(Rule::decode(RATE_KEY, RATE_VERSION_1), Ok(rate.clone()));
+        assert_eq!(combine(vec![Rule { mode: Mode::Enforce, ..rate }, sizes]), [both]);
+
+        let error = |value: &[u8]| Rule::decode(RATE_KEY, value).unwrap_err();
+        assert_eq!(error(br#"{"version":2}"#), RuleError::UnknownVersion(2));
+        assert_eq!(error(br#"{"version":1,"bytes_per_second":0}"#), RuleError::RateTooLow);
+        assert!(matches!(error(VERSION_1), RuleError::Malformed(_)));
     }
 
     #[test]

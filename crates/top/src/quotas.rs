@@ -6,7 +6,8 @@ use crate::report::{Kind, Row, escape};
 
 /// Sets [`Row::quota_percent`].
 pub(crate) fn add_use(rows: &mut [Row], rules: &[QuotaRule]) {
-    for rule in rules {
+    // A rule that only limits the write rate has no use to show. Its refusals count as errors.
+    for rule in rules.iter().filter(|rule| rule.max_keys.is_some() || rule.max_bytes.is_some()) {
         if !rule.each_child {
             mark(rows, &escape(&rule.prefix), percent(rule, rule.keys, rule.bytes));
         }

@@ -44,7 +44,7 @@ pub(crate) fn draw_rule_key(random: &mut SeededRandom) -> Bytes {
 pub(crate) fn draw_rule_value(random: &mut SeededRandom, unique: u64) -> Bytes {
     let (max_keys, each_child) = (Some(random.below(10)), random.percent(60));
     let mode = random.pick(&[Mode::Enforce, Mode::Warn]);
-    Rule { prefix: Vec::new(), max_keys, max_bytes: Some(unique), each_child, mode }.value().into()
+    Rule { max_keys, max_bytes: Some(unique), each_child, mode, ..Rule::default() }.value().into()
 }
 
 /// Counts an entry that changed keys under a rule, so that a test can require that the runs reach each kind of change.

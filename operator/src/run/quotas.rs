@@ -20,7 +20,7 @@ use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse};
 use client::{Client, Code, Condition, Error, Txn};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
-use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, rule_key};
+use prefix_quota::{Entry, MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, combine, keys_of};
 use serde_json::json;
 
 use super::context::Operator;
@@ -41,8 +41,8 @@ const IGNORED: &str = "QuotaRulesIgnored";
 struct Changes {
     /// The prefixes whose rules are to be deleted.
     deletes: Vec<String>,
-    /// The rules to write, each with the current modification revision of its key.
-    puts: Vec<(Rule, i64)>,
+    /// The rules to write, each with the current modification revisions of its two keys.
+    puts: Vec<(Rule, [i64; 2])>,
     /// The prefixes that the operator manages afterwards.
     managed: BTreeSet<String>,
     /// The declared rules that cannot be written.
@@ -59,7 +59,8 @@ pub async fn settle(operator: &Operator, cluster: &EtcdCluster, link: &Link) -> 
     cluster.status.as_ref()?.cluster_id.as_ref()?;
     let mut result = apply(operator, cluster, declared, &link.client()).await;
     if result.is_ok() && !declared.is_empty() {
-        result = enforcement(&link.ask_all(QuotaListRequest { max_children: 1, serializable: true }).await);
+        let answers = link.ask_all(QuotaListRequest { max_children: 1, serializable: true }).await;
+        result = enforcement(declared, &answers);
     }
     let finding = match result {
         Ok(()) => finding(ENFORCED, "The members enforce the rules of spec.quotas".to_owned()),
@@ -114,17 +115,26 @@ async fn apply(
     let Changes { deletes, puts, managed, problems } = changes(declared, &before, &stored);
     // Delete first, because deleting works during a NOSPACE alarm and writing does not.
     for prefix in &deletes {
-        client.kv().delete(rule_key(prefix.as_bytes())).await.map_err(failed)?;
+        let keys = keys_of(prefix.as_bytes());
+        for kv in stored.iter().filter(|kv| keys.iter().any(|key| kv.key == key[..])) {
+            client.kv().delete(&kv.key).await.map_err(failed)?;
+        }
         let text = format!("the quota rule for {} was deleted", quote(prefix));
         operator.publish_event(cluster, false, "QuotaRule", &text).await;
     }
     if managed != before {
         record(operator, cluster, &managed).await?;
     }
-    for (rule, revision) in &puts {
-        let txn = Txn::new()
-            .when(Condition::mod_revision(rule.key(), CompareResult::Equal, *revision))
-            .and_then(Op::RequestPut(client::Op::put(rule.key(), rule.value())));
+    for (rule, revisions) in &puts {
+        let mut txn = Txn::new();
+        for (Entry { key, value }, revision) in rule.entries().into_iter().zip(revisions) {
+            txn = txn.when(Condition::mod_revision(&key, CompareResult::Equal, *revision));
+            txn = txn.and_then(match value {
+                Some(value) => Op::RequestPut(client::Op::put(key, value)),
+                None => Op::RequestDeleteRange(client::Op::delete(key)),
+            });
+        }
+
         let name = quote(&rule.prefix);
         if !client.kv().txn(txn).await.map_err(failed)?.succeeded {
             return Err(Problem {
@@ -147,18 +157,19 @@ async fn apply(
 
 fn changes(declared: &[Quota], before: &BTreeSet<String>, stored: &[KeyValue]) -> Changes {
     let stored: BTreeMap<&[u8], &KeyValue> = stored.iter().map(|kv| (&kv.key[..], kv)).collect();
-    let find = |prefix: &str| stored.get(&rule_key(prefix.as_bytes())[..]).copied();
+    let find = |prefix: &str| keys_of(prefix.as_bytes()).map(|key| stored.get(&key[..]).copied());
+    let count_keys = |prefix: &str| find(prefix).into_iter().flatten().count();
     let is_declared = |prefix: &String| declared.iter().any(|quota| quota.prefix == *prefix);
     let mut changes = Changes {
         deletes: before
             .iter()
-            .filter(|prefix| !is_declared(prefix) && find(prefix).is_some())
+            .filter(|prefix| !is_declared(prefix) && count_keys(prefix) > 0)
             .cloned()
             .collect(),
         managed: before.iter().filter(|prefix| is_declared(prefix)).cloned().collect(),
         ..Changes::default()
     };
-    let mut count = stored.len() - changes.deletes.len();
+    let mut count = stored.len() - changes.deletes.iter().map(|prefix| count_keys(prefix)).sum::<usize>();
     for quota in declared {
         let name = quote(&quota.prefix);
         let mut refuse = |reason, message| changes.problems.push(Problem { reason, message });
@@ -172,10 +183,11 @@ fn changes(declared: &[Quota], before: &BTreeSet<String>, stored: &[KeyValue]) -
                 continue;
             }
         };
-        match find(&quota.prefix) {
-            Some(kv) if kv.lease == 0 && Rule::decode(&kv.key, &kv.value).as_ref() == Ok(&rule) => {}
-            Some(kv) if before.contains(&quota.prefix) => changes.puts.push((rule, kv.mod_revision)),
-            Some(_) => {
+
+        let found = find(&quota.prefix);
+        if !is_stored(&rule, found) {
+            let old_keys = count_keys(&quota.prefix);
+            if old_keys > 0 && !before.contains(&quota.prefix) {
                 let text = format!(
                     "A different rule for {name} exists, which the operator did not create. Next: run `etcdctl quota \
                      delete -- {}`, or remove the prefix from spec.quotas",
@@ -184,33 +196,38 @@ fn changes(declared: &[Quota], before: &BTreeSet<String>, stored: &[KeyValue]) -
                 refuse(CONFLICT, text);
                 continue;
             }
-            None if count >= MAX_RULES => {
+
+            let new_keys = rule.entries().iter().filter(|entry| entry.value.is_some()).count();
+            let new_count = count - old_keys + new_keys;
+            if new_count > count.max(MAX_RULES) {
                 refuse(
                     FAILED,
                     format!("The rule for {name} would exceed {MAX_RULES} rules. Next: delete a rule"),
                 );
                 continue;
             }
-            None => {
-                count += 1;
-                changes.puts.push((rule, 0));
-            }
+            count = new_count;
+            changes.puts.push((rule, found.map(|kv| kv.map_or(0, |kv| kv.mod_revision))));
         }
         changes.managed.insert(quota.prefix.clone());
     }
     changes
 }
 
+/// Returns whether members read all of the keys that were found, and get this rule from them.
+fn is_stored(rule: &Rule, found: [Option<&KeyValue>; 2]) -> bool {
+    let read = |kv: &KeyValue| Rule::decode(&kv.key, &kv.value).ok().filter(|_| kv.lease == 0);
+    let parts: Option<Vec<Rule>> = found.into_iter().flatten().map(read).collect();
+    parts.is_some_and(|parts| combine(parts).first() == Some(rule))
+}
+
 /// Converts a declared rule. The CRD's validation normally prevents every error.
 fn rule(quota: &Quota) -> Result<Rule, String> {
-    let max_bytes = quota.max_bytes.as_deref().map(|text| match Size::parse(text)? {
-        Size::Bytes(bytes) => Ok(bytes),
-        Size::Share { .. } => Err("maxBytes must be a size, not a share".to_owned()),
-    });
     let rule = Rule {
         prefix: quota.prefix.clone().into_bytes(),
         max_keys: quota.max_keys.map(u64::try_from).transpose().map_err(|_| "maxKeys is negative")?,
-        max_bytes: max_bytes.transpose()?,
+        max_bytes: quota.max_bytes.as_deref().map(bytes).transpose()?,
+        write_rate: quota.write_rate.as_deref().map(bytes).transpose()?,
         each_child: quota.each_child,
         mode: match quota.mode {
             QuotaMode::Enforce => Mode::Enforce,
@@ -219,6 +236,13 @@ fn rule(quota: &Quota) -> Result<Rule, String> {
     };
     rule.validate().map_err(|error| error.to_string())?;
     Ok(rule)
+}
+
+fn bytes(text: &str) -> Result<u64, String> {
+    match Size::parse(text)? {
+        Size::Bytes(bytes) => Ok(bytes),
+        Size::Share { .. } => Err(format!("{} must be a size, not a share", quote(text))),
+    }
 }
 
 async fn record(
@@ -246,13 +270,18 @@ async fn record(
 
 /// Checks the members' answers to a request that only members with prefix quotas know. A member that is down takes no
 /// writes, and `Degraded` reports it.
-fn enforcement(answers: &[Result<QuotaListResponse, Error>]) -> Result<(), Problem> {
+fn enforcement(declared: &[Quota], answers: &[Result<QuotaListResponse, Error>]) -> Result<(), Problem> {
     let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
-    let ignoring = errors.clone().filter(|error| error.code() == Some(Code::Unimplemented)).count();
+    let has_rates = declared.iter().any(|quota| quota.write_rate.is_some());
+    let ignores = |answer: &&Result<QuotaListResponse, Error>| match answer {
+        Ok(answer) => has_rates && !answer.limits_write_rates,
+        Err(error) => error.code() == Some(Code::Unimplemented),
+    };
+    let ignoring = answers.iter().filter(ignores).count();
     if ignoring > 0 {
         let message = format!(
-            "The rules are stored, but {ignoring} of {} members run etcd or an older retcd release, and do not limit the \
-             writes that they receive. Next: wait for a running upgrade, or correct spec.image",
+            "The rules are stored, but {ignoring} of {} members run etcd or an older retcd release, and do not apply all \
+             limits to the writes that they receive. Next: wait for a running upgrade, or correct spec.image",
             answers.len()
         );
         return Err(Problem { reason: IGNORED, message });
@@ -322,11 +351,36 @@ mod tests {
             [("/changed/", 1), ("/adopted/", 5), ("/conflict/", 1), ("/removed/", 1), ("/by hand/", 1)];
         let found = changes(&spec, &before, &keys.map(|(prefix, max)| stored(prefix, max)));
         assert_eq!(found.deletes, ["/removed/"]);
-        let puts: Vec<_> = found.puts.iter().map(|(rule, revision)| (&rule.prefix[..], *revision)).collect();
+        let puts: Vec<_> =
+            found.puts.iter().map(|(rule, revision)| (&rule.prefix[..], revision[0])).collect();
         assert_eq!(puts, [(&b"/new/"[..], 0), (&b"/changed/"[..], 7)]);
         assert_eq!(found.managed, prefixes(&["/new/", "/changed/", "/adopted/"]));
         let [Problem { reason: CONFLICT, message }] = &found.problems[..] else { panic!("{found:?}") };
         assert!(message.contains("etcdctl quota delete -- /conflict/"), "{message}");
+    }
+
+    #[test]
+    fn a_write_rate_is_added_kept_and_removed_with_its_rule() {
+        let without = [declared("/a/", 1)];
+        let with = [Quota { write_rate: Some("100Ki".to_owned()), ..declared("/a/", 1) }];
+        let [_, Entry { key, value }] = rule(&with[0]).expect("a rule").entries();
+        let value = value.expect("a rate").into();
+        let both =
+            [stored("/a/", 1), KeyValue { key: key.into(), value, mod_revision: 9, ..KeyValue::default() }];
+        let managed = prefixes(&["/a/"]);
+        let guards =
+            |found: Changes| found.puts.into_iter().map(|(_, revisions)| revisions).collect::<Vec<_>>();
+
+        assert_eq!(guards(changes(&with, &managed, &both[..1])), [[7, 0]]);
+        assert!(guards(changes(&with, &managed, &both)).is_empty());
+        assert_eq!(guards(changes(&without, &managed, &both)), [[7, 9]]);
+        assert_eq!(changes(&[], &managed, &both[1..]).deletes, ["/a/"]);
+
+        let reason = |limits_write_rates| {
+            let answer = Ok(QuotaListResponse { limits_write_rates, ..Default::default() });
+            enforcement(&with, &[answer]).err().map(|problem| problem.reason)
+        };
+        assert_eq!((reason(true), reason(false)), (None, Some(IGNORED)));
     }
 
     #[test]
@@ -346,11 +400,12 @@ mod tests {
 
     #[test]
     fn all_fields_reach_the_rule() {
-        let quota = json!({"prefix": "/t/", "maxBytes": "1.5Mi", "eachChild": true, "mode": "warn"});
+        let quota = json!({"prefix": "/t/", "maxBytes": "1.5Mi", "writeRate": "2k", "eachChild": true, "mode": "warn"});
         let expected = Rule {
             prefix: b"/t/".to_vec(),
             max_keys: None,
             max_bytes: Some(3 << 19),
+            write_rate: Some(2000),
             each_child: true,
             mode: Mode::Warn,
         };
@@ -359,7 +414,7 @@ mod tests {
 
     #[test]
     fn a_member_without_the_rpc_is_reported_and_one_that_is_down_is_not() {
-        let reason = |answers: &[_]| enforcement(answers).err().map(|problem| problem.reason);
+        let reason = |answers: &[_]| enforcement(&[], answers).err().map(|problem| problem.reason);
         let (good, down) = (Ok(QuotaListResponse::default()), Err(Error::DeadlineExceeded));
         let etcd = Err(Error::Rpc { code: Code::Unimplemented, message: String::new() });
         assert_eq!(reason(&[good.clone(), down.clone()]), None);

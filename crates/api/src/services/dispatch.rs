@@ -352,7 +352,9 @@ impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
 
     fn answer(mut self, outcome: Result<apply::Reply, Error>, stages: Stages) {
         // The prefix quotas count the write itself by now.
-        self.reservation = None;
+        if let Some(reservation) = self.reservation.take() {
+            prefix_quotas::settle(reservation, outcome.as_ref());
+        }
         if let Some(action) = self.action.take() {
             action.end(outcome.as_ref());
         }

@@ -513,7 +513,11 @@ async fn propose_without_delay<M: Member>(
     let action = Action::of_write(member, context, &request);
 
     let outcome = match prefix_quotas::admit(member, context, &request).await {
-        Ok(_reservation) => member.propose(request).await,
+        Ok(reservation) => {
+            let outcome = member.propose(request).await;
+            prefix_quotas::settle(reservation, outcome.as_ref());
+            outcome
+        }
         Err(error) => Err(error),
     };
     if let Some(action) = action {

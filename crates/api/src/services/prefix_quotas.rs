@@ -4,12 +4,17 @@
 //! that nothing was applied. [`apply::prefix_quotas`] makes the decision from this member's state. That state may lag,
 //! so a write is refused only if it still exceeds a rule after a ReadIndex. Keys that were deleted through another
 //! member, and limits that were raised there, thus take effect at once.
+//!
+//! Every refusal has the code `ResourceExhausted`. etcd's Go client, retcd's client and the proxy return it to their
+//! caller without a retry, and the JSON gateway sends HTTP status 429.
 
 use std::time::Duration;
 
-use apply::prefix_quotas::{Reservation, RuleReport, Verdict, protection};
+use apply::Reply;
+use apply::prefix_quotas::{Pace, Reservation, RuleReport, Verdict, protection};
 use prefix_quota::Mode;
-use proto::etcdserverpb::InternalRaftRequest;
+use proto::etcdserverpb::response_op::Response;
+use proto::etcdserverpb::{InternalRaftRequest, TxnResponse};
 use proto::retcdpb as pb;
 use tokio::time::Instant;
 
@@ -24,7 +29,8 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(64);
 const DEFAULT_CHILDREN: u32 = 5;
 const MAX_CHILDREN: u32 = 100;
 
-/// Checks a request whose header names its user. The caller keeps the result until the request is answered.
+/// Checks a request whose header names its user. The caller keeps the result until the request is answered, and then
+/// passes it to [`settle`].
 pub(super) async fn admit<M: Member>(
     member: &M,
     context: &CallContext,
@@ -34,10 +40,44 @@ pub(super) async fn admit<M: Member>(
     if shared.auth().is_enabled() && protection::reaches_rule_keys(request) {
         Box::pin(protect_rules(member, request)).await?;
     }
-    if let Verdict::Admitted(reservation) = shared.prefix_quotas().admit(member.store(), request) {
+
+    // A caller without permission must not use up a write rate, not even until the applier has refused its request.
+    let may_be_charged = !shared.prefix_quotas().limits_rate_of(member.store(), request)
+        || protection::authorize(shared, request).is_ok();
+    if may_be_charged && let Verdict::Admitted(reservation) = decide(member, request) {
         return Ok(reservation);
     }
     Box::pin(admit_near_limit(member, context, request)).await
+}
+
+fn decide<M: Member>(member: &M, request: &InternalRaftRequest) -> Verdict {
+    let pace = || Pace { now: member.now(), max_request_bytes: member.config().max_request_bytes as u64 };
+    member.shared().prefix_quotas().admit(member.store(), request, &pace)
+}
+
+/// Ends the reservation of an answered write. A write whose outcome is unknown stays charged to its write rates.
+pub(super) fn settle(reservation: Reservation, outcome: Result<&Reply, &Error>) {
+    reservation.settle(|| match outcome {
+        Ok(Reply::Txn(response)) => !has_put(response),
+        Ok(_) => false,
+        Err(error) => matches!(
+            error,
+            Error::RequestTooLarge
+                | Error::TooManyRequests
+                | Error::NoSpace
+                | Error::PermissionDenied
+                | Error::LeaseNotFound
+                | Error::KeyNotFound
+        ),
+    });
+}
+
+fn has_put(response: &TxnResponse) -> bool {
+    response.responses.iter().any(|op| match &op.response {
+        Some(Response::ResponsePut(_)) => true,
+        Some(Response::ResponseTxn(nested)) => has_put(nested),
+        _ => false,
+    })
 }
 
 /// Fails if a user other than root would change a rule key.
@@ -70,7 +110,7 @@ async fn admit_near_limit<M: Member>(
         if context.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Status::deadline_exceeded().into());
         }
-        match quotas.admit(member.store(), request) {
+        match decide(member, request) {
             Verdict::Admitted(reservation) => return Ok(reservation),
             Verdict::Refused(refusal) => {
                 let status = Status::new(Code::ResourceExhausted, refusal.to_string());
@@ -110,6 +150,7 @@ pub async fn list<M: Member>(
             .map(|(key, reason)| pb::QuotaUnreadableRule { key: key.into(), reason })
             .collect(),
         excess_rules: report.ignored.excess,
+        limits_write_rates: true,
     })
 }
 
@@ -124,6 +165,7 @@ fn rule_message(report: RuleReport) -> pb::QuotaRule {
         prefix: rule.prefix.into(),
         max_keys: rule.max_keys,
         max_bytes: rule.max_bytes,
+        write_rate: rule.write_rate,
         each_child: rule.each_child,
         warn_only: rule.mode == Mode::Warn,
         keys: total.keys,

@@ -20,12 +20,12 @@ use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::Arc;
 
-use gotext::quote;
+use gotext::{quote, size};
 use mvcc::Store;
 use mvcc::record::{self, RecordFields};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
-use prefix_quota::{Mode, REFUSAL, Rule, child_of};
+use prefix_quota::{Mode, RATE_REFUSAL, REFUSAL, Rule, child_of};
 use proto::etcdserverpb as pb;
 use smallvec::SmallVec;
 
@@ -33,6 +33,7 @@ use super::PrefixQuotas;
 use super::counts::{At, Tally, Usage};
 use super::deletion_mark::may_be_marked;
 use super::ledger::Ledger;
+use super::rates::{Debit, Metered, Pace};
 use super::report::Summary;
 
 /// Updates may exceed a limit on bytes by this fraction of it, and by at least [`MIN_SLACK_BYTES`].
@@ -67,12 +68,18 @@ pub struct Refusal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Limit {
+pub(super) enum Limit {
     Keys(u64),
     Bytes(u64),
+    WriteRate(u64),
 }
 
 impl Refusal {
+    pub(super) fn new(rule: &Rule, key: &[u8], limit: Limit) -> Self {
+        let child = rule.each_child.then(|| child_of(rule.prefix.len(), key).to_vec());
+        Self { prefix: rule.prefix.clone(), child, limit }
+    }
+
     /// Returns the prefix of the rule.
     pub fn prefix(&self) -> &[u8] {
         &self.prefix
@@ -81,15 +88,25 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (count, unit) = match self.limit {
-            Limit::Keys(count) => (count, "key"),
-            Limit::Bytes(count) => (count, "byte"),
-        };
         let (each, within) = match &self.child {
             Some(child) => ("each child of ", format!(" in {}", quote_start(child))),
             None => ("", String::new()),
         };
-        let (prefix, plural) = (quote_start(&self.prefix), if count == 1 { "" } else { "s" });
+        let prefix = quote_start(&self.prefix);
+
+        let (count, unit) = match self.limit {
+            Limit::Keys(count) => (count, "key"),
+            Limit::Bytes(count) => (count, "byte"),
+            Limit::WriteRate(rate) => {
+                return write!(
+                    f,
+                    "{RATE_REFUSAL}: the rule for {each}{prefix} allows at most {}/s{within}; \
+                     wait and retry, or raise the limit with etcdctl quota set",
+                    size(rate)
+                );
+            }
+        };
+        let plural = if count == 1 { "" } else { "s" };
         write!(
             f,
             "{REFUSAL}: the rule for {each}{prefix} allows at most {count} {unit}{plural}{within}; \
@@ -109,12 +126,26 @@ fn quote_start(prefix: &[u8]) -> String {
 #[derive(Default)]
 #[must_use]
 pub struct Reservation {
-    _held: Option<Held>,
+    held: Option<Held>,
+}
+
+impl Reservation {
+    /// Releases the space. If the write was charged to a write rate and `wrote_nothing`, the charge is undone.
+    #[inline]
+    pub fn settle(self, wrote_nothing: impl FnOnce() -> bool) {
+        if let Some(held) = &self.held
+            && !held.debits.is_empty()
+            && wrote_nothing()
+        {
+            held.quotas.ledger.lock().buckets.refund(&held.debits);
+        }
+    }
 }
 
 struct Held {
     quotas: Arc<PrefixQuotas>,
     scopes: SmallVec<(u64, Usage), 1>,
+    debits: Vec<Debit>,
 }
 
 impl Drop for Held {
@@ -132,55 +163,112 @@ impl Drop for Held {
 }
 
 /// What a request may add to one scope.
-struct Charge<'r> {
-    scope: u64,
+pub(super) struct Charge<'r> {
+    pub(super) scope: u64,
     /// The position of the rule.
-    rule: usize,
+    pub(super) rule: usize,
     /// One of the request's keys in the scope.
-    key: &'r [u8],
-    /// The number of keys that it creates, and their size plus the growth of existing keys.
-    cost: Usage,
+    pub(super) key: &'r [u8],
+    /// The number of keys that it creates, and their size plus the growth of existing keys. For a write rate, the bytes
+    /// that it adds to the history.
+    pub(super) cost: Usage,
     /// Whether it only updates objects that Kubernetes may be deleting.
-    is_deletion: bool,
+    pub(super) is_deletion: bool,
+    /// For a write rate: whether all its puts have a lease.
+    pub(super) is_leased: bool,
+    /// For a write rate: whether one of its puts has `ignore_value`.
+    pub(super) keeps_value: bool,
+}
+
+impl<'r> Charge<'r> {
+    pub(super) fn new(ledger: &Ledger, rule: usize, key: &'r [u8], cost: Usage) -> Self {
+        let scope = ledger.scope(rule, key);
+        Self { scope, rule, key, cost, is_deletion: false, is_leased: false, keeps_value: false }
+    }
 }
 
 /// The charges of a request. Most requests have one or two, which need no allocation.
-type Charges<'r> = SmallVec<Charge<'r>, 2>;
+pub(super) type Charges<'r> = SmallVec<Charge<'r>, 2>;
 
 impl PrefixQuotas {
-    /// Decides whether `request` may be proposed.
+    /// Returns whether [`PrefixQuotas::admit`] would charge `request` to a write rate. The caller must then check its
+    /// permissions first.
     #[inline]
-    pub fn admit(self: &Arc<Self>, store: &Store, request: &pb::InternalRaftRequest) -> Verdict {
+    pub fn limits_rate_of(&self, store: &Store, request: &pb::InternalRaftRequest) -> bool {
+        if !self.has_rates() {
+            return false;
+        }
+
+        let ledger = self.ledger.lock();
+        let at = At { store, revision: ledger.revision };
+        !Pricing { ledger: &ledger, at, basis: Basis::History }.request(request).is_empty()
+    }
+
+    /// Decides whether `request` may be proposed. `pace` is called only if a write rate covers the request.
+    #[inline]
+    pub fn admit(
+        self: &Arc<Self>,
+        store: &Store,
+        request: &pb::InternalRaftRequest,
+        pace: &dyn Fn() -> Pace,
+    ) -> Verdict {
         if !self.has_rules() {
             return Verdict::Admitted(Reservation::default());
         }
-        self.admit_under_rules(store, request)
+        self.admit_under_rules(store, request, pace)
     }
 
-    fn admit_under_rules(self: &Arc<Self>, store: &Store, request: &pb::InternalRaftRequest) -> Verdict {
+    fn admit_under_rules(
+        self: &Arc<Self>,
+        store: &Store,
+        request: &pb::InternalRaftRequest,
+        pace: &dyn Fn() -> Pace,
+    ) -> Verdict {
         let mut ledger = self.ledger.lock();
         let at = At { store, revision: ledger.revision };
-        let mut charges = Pricing { ledger: &ledger, at, looks_up: false }.request(request);
+        let mut charges = Pricing { ledger: &ledger, at, basis: Basis::Creation }.request(request);
         let mut is_near_limit = false;
         for charge in &charges {
             let usage = self.usage_of(&mut ledger, at, charge);
             is_near_limit |= ledger.is_near_limit(usage, charge);
         }
+
+        let mut warnings = Vec::new();
         if is_near_limit {
-            charges = Pricing { ledger: &ledger, at, looks_up: true }.request(request);
+            charges = Pricing { ledger: &ledger, at, basis: Basis::Growth }.request(request);
             match ledger.judge(at, &charges) {
-                Ok(warnings) => warnings.into_iter().for_each(|warning| ledger.record(warning, Mode::Warn)),
+                Ok(exceeded) => warnings = exceeded,
                 Err(verdict) => return verdict,
             }
         }
+
+        // The rates come last, so that a write that another limit refuses is not charged.
+        let mut metered = Metered::default();
+        if self.has_rates() {
+            let history = Pricing { ledger: &ledger, at, basis: Basis::History }.request(request);
+            if !history.is_empty() {
+                match ledger.meter(&history, pace()) {
+                    Ok(charged) => metered = charged,
+                    Err(verdict) => return verdict,
+                }
+                warnings.append(&mut metered.warnings);
+                warnings.sort_by(|one, other| one.prefix.cmp(&other.prefix));
+                warnings.dedup_by(|one, other| one.prefix == other.prefix);
+            }
+        }
+        warnings.into_iter().for_each(|warning| ledger.record(warning, Mode::Warn));
+
+        let Metered { debits, turns, .. } = metered;
         let mut scopes = SmallVec::new();
-        for charge in &charges {
-            ledger.reserved.entry(charge.scope).or_default().add(charge.cost);
-            scopes.push((charge.scope, charge.cost));
+        for (scope, cost) in charges.iter().map(|charge| (charge.scope, charge.cost)).chain(turns) {
+            ledger.reserved.entry(scope).or_default().add(cost);
+            scopes.push((scope, cost));
         }
         drop(ledger);
-        let held = (!scopes.is_empty()).then(|| Held { quotas: self.clone(), scopes });
-        Verdict::Admitted(Reservation { _held: held })
+
+        let holds_any = !scopes.is_empty() || !debits.is_empty();
+        let held = holds_any.then(|| Held { quotas: self.clone(), scopes, debits });
+        Verdict::Admitted(Reservation { held })
     }
 
     /// Returns the current use of a charge's scope. A child that is slow to measure is tracked here, because a refused
@@ -233,11 +321,7 @@ impl Ledger {
         }
         exceeded.sort_by(|(one, ..), (other, ..)| other.prefix.cmp(&one.prefix));
         exceeded.dedup_by(|(one, ..), (other, ..)| one.prefix == other.prefix);
-        let refusal = |(rule, key, limit): &(&Rule, &[u8], Limit)| Refusal {
-            prefix: rule.prefix.clone(),
-            child: rule.each_child.then(|| child_of(rule.prefix.len(), key).to_vec()),
-            limit: *limit,
-        };
+        let refusal = |(rule, key, limit): &(&Rule, &[u8], Limit)| Refusal::new(rule, key, *limit);
         match exceeded.iter().find(|(rule, ..)| rule.mode == Mode::Enforce) {
             Some(enforced) => Err(Verdict::Refused(refusal(enforced))),
             None if is_contended => Err(Verdict::Contended),
@@ -285,11 +369,25 @@ fn exceeded_limit(rule: &Rule, tally: Tally, reserved: Usage, charge: &Charge<'_
 struct Pricing<'a> {
     ledger: &'a Ledger,
     at: At<'a>,
-    /// Whether to look keys up in the index. Otherwise every put is priced as a creation.
-    looks_up: bool,
+    basis: Basis,
+}
+
+/// What a put is charged for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    /// A new key, which needs no lookup in the index.
+    Creation,
+    /// What it adds to the live keys.
+    Growth,
+    /// What it adds to the history. Only rules with a write rate are charged.
+    History,
 }
 
 impl Pricing<'_> {
+    fn looks_up(&self) -> bool {
+        self.basis == Basis::Growth
+    }
+
     fn request<'r>(&self, request: &'r pb::InternalRaftRequest) -> Charges<'r> {
         let mut charges = Charges::new();
         if let Some(put) = &request.put {
@@ -302,7 +400,8 @@ impl Pricing<'_> {
 
     /// Charges each scope for the more expensive branch, because the compares may change before the entry is applied.
     fn txn<'r>(&self, txn: &'r pb::TxnRequest) -> Charges<'r> {
-        let mut charges = match self.looks_up && txn.compare.iter().any(|compare| self.is_outdated(compare)) {
+        let mut charges = match self.looks_up() && txn.compare.iter().any(|compare| self.is_outdated(compare))
+        {
             true => Charges::new(),
             false => self.branch(&txn.success),
         };
@@ -336,6 +435,10 @@ impl Pricing<'_> {
     }
 
     fn put<'r>(&self, put: &'r pb::PutRequest, charges: &mut Charges<'r>) {
+        if self.basis == Basis::History {
+            return self.ledger.history_charges(self.at, put, charges);
+        }
+
         let mut rules = self.ledger.covering(&put.key).peekable();
         if rules.peek().is_none() {
             return;
@@ -344,7 +447,7 @@ impl Pricing<'_> {
         if cost != Usage::default() {
             let is_deletion = cost.keys == 0 && may_be_marked(&put.value, cost.bytes);
             for rule in rules {
-                charges.push(Charge { scope: self.ledger.scope(rule, key), rule, key, cost, is_deletion });
+                charges.push(Charge { is_deletion, ..Charge::new(self.ledger, rule, key, cost) });
             }
         }
     }
@@ -360,7 +463,7 @@ impl Pricing<'_> {
             record::encoded_len(&RecordFields { key, create_revision, mod_revision, version, value, lease })
                 as u64
         };
-        match self.looks_up.then(|| store.key_size(&put.key, revision)).flatten() {
+        match self.looks_up().then(|| store.key_size(&put.key, revision)).flatten() {
             // Use the old revisions and version, so that only a longer value or a new lease counts as growth.
             Some(old) => {
                 let lease = if put.ignore_lease && old.leased { LONGEST_LEASE_ID } else { put.lease };
@@ -368,7 +471,7 @@ impl Pricing<'_> {
                     record_len(old.meta.create_revision, old.meta.mod_revision, old.meta.version, lease);
                 Usage { keys: 0, bytes: len.saturating_sub(old.record_len) }
             }
-            None if self.looks_up && put.ignore_lease => Usage::default(),
+            None if self.looks_up() && put.ignore_lease => Usage::default(),
             None => {
                 let next = revision.saturating_add(1);
                 Usage { keys: 1, bytes: record_len(next, next, 1, put.lease) }
@@ -386,6 +489,8 @@ fn merge(charges: &mut Charges<'_>, combine: fn(u64, u64) -> u64) {
             kept.cost.keys = combine(kept.cost.keys, next.cost.keys);
             kept.cost.bytes = combine(kept.cost.bytes, next.cost.bytes);
             kept.is_deletion &= next.is_deletion;
+            kept.is_leased &= next.is_leased;
+            kept.keeps_value |= next.keeps_value;
         }
         is_same
     });

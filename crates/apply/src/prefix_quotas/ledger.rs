@@ -12,6 +12,7 @@ use prefix_quota::{MAX_RULES, Rule, is_rule_key};
 use super::Bounds;
 use super::counts::{At, Counts, Tally, Usage, name_of};
 use super::loading::Ignored;
+use super::rates::Buckets;
 use super::report::Summary;
 use super::trie::Trie;
 
@@ -39,6 +40,7 @@ pub(super) struct Ledger {
     pub(super) ignored: Ignored,
     /// The space that this member's unanswered writes may still take, by [`Ledger::scope`].
     pub(super) reserved: HashMap<u64, Usage, BuildHasherDefault<ScopeHasher>>,
+    pub(super) buckets: Buckets,
     /// The number of tracked children of all rules.
     tracked: usize,
     /// The position at which the next step of counting starts. It rotates, so that a large rule does not delay others.

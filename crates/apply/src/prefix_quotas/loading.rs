@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mvcc::{KeySize, RangeQuery, Store};
 use prefix_quota::{
-    MAX_PREFIX_BYTES, MAX_RULES, MAX_VALUE_BYTES, RULE_PREFIX, RULE_RANGE_END, Rule, RuleError,
+    MAX_PREFIX_BYTES, MAX_RULES, MAX_VALUE_BYTES, RULE_PREFIX, RULE_RANGE_END, Rule, RuleError, combine,
+    limited_prefix, truncated,
 };
 use types::KeyRange;
 
 use super::counts::visit_all;
 
-const MAX_KEY_BYTES: usize = RULE_PREFIX.len() + MAX_PREFIX_BYTES;
 /// An upper bound on the bytes that a record has in addition to its key and value.
 const MAX_RECORD_OVERHEAD: usize = 64;
 
@@ -34,7 +34,7 @@ impl Loader {
         let range = KeyRange::Span(Bytes::from_static(RULE_PREFIX), Bytes::from_static(RULE_RANGE_END));
         let mut keys = Vec::new();
         visit_all(store, &range, revision, |key, size| {
-            keys.push((key[..key.len().min(MAX_KEY_BYTES + 1)].to_vec(), size));
+            keys.push((truncated(key).to_vec(), size));
             keys.len() <= MAX_RULES
         });
         let (mut rules, mut ignored) = (Vec::new(), Ignored::default());
@@ -53,12 +53,12 @@ impl Loader {
             }
             self.0.insert(id, result);
         }
-        (rules, ignored)
+        (combine(rules), ignored)
     }
 }
 
 fn read(store: &Store, key: &[u8], size: KeySize) -> Result<Rule, String> {
-    if key.len() > MAX_KEY_BYTES {
+    if limited_prefix(key).is_some_and(|prefix| prefix.len() > MAX_PREFIX_BYTES) {
         return Err(RuleError::PrefixTooLong.to_string());
     }
     if size.record_len > (key.len() + MAX_VALUE_BYTES + MAX_RECORD_OVERHEAD) as u64 {

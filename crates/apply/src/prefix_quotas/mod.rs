@@ -9,10 +9,11 @@
 //! - `ledger` holds the rules in force, finds those that cover a key (`trie`), and bounds the memory for children.
 //! - `counts` keeps one rule's counts exact while existing keys are counted in steps and new events arrive.
 //! - `admission` compares the cost of a request with the counts, and reserves space until the request is answered.
+//! - `rates` limits how fast the admitted writes add to the history.
 //! - [`protection`] restricts changes of rule keys to root.
 //! - `report` provides the data for the `Quota.List` RPC, the metrics and the server log.
 //!
-//! Without rules, a request costs one atomic load, and an event costs one comparison of its key.
+//! Without rules, a request costs two atomic loads, and an event costs one comparison of its key.
 //!
 //! Locks are taken in the order `writer`, `ledger`, store; admission may try `writer` later, but never waits for it. The
 //! ledger is held for one request, one chunk of events or one step of counting, and never during disk I/O.
@@ -23,6 +24,7 @@ mod deletion_mark;
 mod ledger;
 mod loading;
 pub mod protection;
+mod rates;
 mod report;
 mod trie;
 
@@ -39,6 +41,7 @@ pub use counts::Usage;
 use ledger::Ledger;
 pub use loading::Ignored;
 use loading::Loader;
+pub use rates::Pace;
 pub use report::{Report, RuleReport, Summary};
 
 /// The number of events that are counted per acquisition of the ledger's lock.
@@ -66,6 +69,7 @@ impl Default for Bounds {
 #[derive(Default)]
 pub struct PrefixQuotas {
     has_rules: AtomicBool,
+    has_rates: AtomicBool,
     /// Held while a revision is counted in chunks, so that a step of counting never runs between two of them.
     writer: Mutex<Loader>,
     ledger: Mutex<Ledger>,
@@ -76,6 +80,10 @@ impl PrefixQuotas {
     /// Returns whether any valid rule exists.
     pub fn has_rules(&self) -> bool {
         self.has_rules.load(Acquire)
+    }
+
+    fn has_rates(&self) -> bool {
+        self.has_rates.load(Acquire)
     }
 
     /// Replaces the default bounds.
@@ -154,12 +162,14 @@ impl PrefixQuotas {
         let revision = store.current_revision();
         let (rules, ignored) = loader.load(store, revision);
         let has_rules = !rules.is_empty();
+        let has_rates = rules.iter().any(|rule| rule.write_rate.is_some());
         let mut ledger = self.ledger.lock();
         ledger.revision = revision;
         ledger.ignored = ignored;
         ledger.set_rules(rules);
         let steps = ledger.bounds.immediate_steps;
         drop(ledger);
+        self.has_rates.store(has_rates, Release);
         self.has_rules.store(has_rules, Release);
         for _ in 0..steps {
             if !self.step(store) {

@@ -1,12 +1,16 @@
 //! Tests counting and admission for prefix quotas.
 
+mod rates;
+
 use std::collections::BTreeMap;
 
-use apply::prefix_quotas::{Bounds, Report, Reservation, Usage, Verdict};
+use apply::prefix_quotas::{Bounds, Pace, Report, Reservation, Usage, Verdict};
 use env::{Random, SeededRandom};
-use prefix_quota::{MAX_RULES, Mode, Rule, child_of, is_rule_key, rule_key};
+use prefix_quota::{Entry, MAX_RULES, Mode, Rule, child_of, is_rule_key, rule_key};
 
 use super::*;
+
+const DEFAULT_MAX_REQUEST_BYTES: u64 = 3 << 19;
 
 fn keys_rule(prefix: &str, max_keys: u64) -> Rule {
     Rule { prefix: prefix.into(), max_keys: Some(max_keys), ..Rule::default() }
@@ -31,7 +35,11 @@ fn txn_of(txn: pb::TxnRequest) -> pb::InternalRaftRequest {
 
 impl Machine {
     fn set_rule(&mut self, rule: &Rule) {
-        self.put(pb::PutRequest { value: rule.value().into(), ..sized(rule.key(), 0) });
+        for Entry { key, value } in rule.entries() {
+            if let Some(value) = value {
+                self.put(pb::PutRequest { value: value.into(), ..sized(key, 0) });
+            }
+        }
     }
 
     fn delete(&mut self, key: impl AsRef<[u8]>, range_end: impl AsRef<[u8]>) {
@@ -49,7 +57,12 @@ impl Machine {
     }
 
     fn admit(&self, request: &pb::InternalRaftRequest) -> Result<Reservation, String> {
-        match self.shared.prefix_quotas().admit(&self.store, request) {
+        self.admit_at(request, Duration::ZERO)
+    }
+
+    fn admit_at(&self, request: &pb::InternalRaftRequest, now: Duration) -> Result<Reservation, String> {
+        let pace = || Pace { now, max_request_bytes: DEFAULT_MAX_REQUEST_BYTES };
+        match self.shared.prefix_quotas().admit(&self.store, request, &pace) {
             Verdict::Admitted(reservation) => Ok(reservation),
             Verdict::Contended => Err("contended".to_owned()),
             Verdict::Refused(refusal) => Err(refusal.to_string()),

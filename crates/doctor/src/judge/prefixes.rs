@@ -136,7 +136,7 @@ fn reached(observed: &Observed, counter: &str, text: &str) -> Option<Finding> {
     let mut names: Vec<_> = counts.keys().take(NAMED).map(|label| format!("\"{label}\"")).collect();
     names.extend((counts.len() > NAMED).then(|| format!("{} more", counts.len() - NAMED)));
     let rules = if counts.len() == 1 { "rule" } else { "rules" };
-    let next = "etcdctl quota list # then delete keys, or raise the limit with etcdctl quota set";
+    let next = "etcdctl quota list # then fix the client, or raise the limit with etcdctl quota set";
     (!counts.is_empty()).then(|| {
         Finding::warning(
             "prefix-quota-reached",

@@ -145,10 +145,10 @@ pub(crate) static CAUSES: &[Cause] = &[
         title: "a prefix has reached the limit of its quota rule",
         depth: Depth::Metrics,
         about: "A quota rule refused writes during the check, or refused writes earlier and is still at 90 % of a limit \
-                or more. Clients get the error `prefix quota exceeded`. Other prefixes are not affected. A rule in warn \
-                mode is reported in the same way, although it refuses nothing.",
-        remedy: "Run `etcdctl quota list`. Delete keys under the prefix and fix the client that creates them, or raise \
-                 the limit with `etcdctl quota set`.",
+                or more. Clients get the error `prefix quota exceeded` or `prefix write rate exceeded`. Other prefixes \
+                are not affected. A rule in warn mode is reported in the same way, although it refuses nothing.",
+        remedy: "Run `etcdctl quota list`. Fix the client that writes under the prefix, or raise the limit with \
+                 `etcdctl quota set`. Deleting keys helps at a limit on keys or bytes, but not at a write rate.",
         brings: &["failed-calls"],
     },
     Cause {

@@ -395,6 +395,9 @@ pub struct QuotaListResponse {
     /// The number of rule keys that the member ignores because there are too many.
     #[prost(uint64, tag = "5")]
     pub excess_rules: u64,
+    /// Whether the member knows write rates. Members of retcd 0.9.0 ignore them.
+    #[prost(bool, tag = "6")]
+    pub limits_write_rates: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QuotaRule {
@@ -428,6 +431,9 @@ pub struct QuotaRule {
     /// The number of writes that this member accepted only because the rule was in warn mode.
     #[prost(uint64, tag = "11")]
     pub warned: u64,
+    /// The bytes per second that the writes through each member may add to the history.
+    #[prost(uint64, optional, tag = "12")]
+    pub write_rate: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaChild {

@@ -1701,12 +1701,22 @@ spec:
                       x-kubernetes-validations:
                       - message: the keys under __retcd/quota/ hold the rules and cannot be limited
                         rule: '!self.startsWith(''__retcd/quota/'')'
+                    writeRate:
+                      description: |-
+                        The maximum size written per second through each member, such as `100Ki`, and at least `1k`. If absent, the rate
+                        is not limited.
+                      maxLength: 20
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: writeRate must be a number of bytes, or a number with the unit Ki, Mi, Gi, k, M or G, such as 100Ki
+                        rule: self.matches(r'^([0-9]{1,15}|[0-9]{1,9}(\.[0-9]{1,3})?(k|M|G|Ki|Mi|Gi))$')
                   required:
                   - prefix
                   type: object
                   x-kubernetes-validations:
-                  - message: set maxKeys, maxBytes or both
-                    rule: has(self.maxKeys) || has(self.maxBytes)
+                  - message: set maxKeys, maxBytes or writeRate
+                    rule: has(self.maxKeys) || has(self.maxBytes) || has(self.writeRate)
                 maxItems: 100
                 nullable: true
                 type: array

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use api::member::Member;
-use apply::prefix_quotas::Verdict;
-use prefix_quota::{REFUSAL, Rule};
+use apply::prefix_quotas::{Pace, Verdict};
+use prefix_quota::{Entry, RATE_REFUSAL, REFUSAL, Rule};
 use proto::retcdpb;
 
 use super::*;
@@ -21,6 +21,16 @@ fn put(key: &'static str) -> pb::PutRequest {
 fn put_rule(prefix: &str, max_keys: u64) -> pb::PutRequest {
     let rule = Rule { prefix: prefix.into(), max_keys: Some(max_keys), ..Rule::default() };
     pb::PutRequest { key: rule.key().into(), value: rule.value().into(), ..Default::default() }
+}
+
+fn put_rate(prefix: &str) -> pb::PutRequest {
+    let [_, Entry { key, value }] =
+        Rule { prefix: prefix.into(), write_rate: Some(1000), ..Rule::default() }.entries();
+    pb::PutRequest { key: key.into(), value: value.unwrap().into(), ..Default::default() }
+}
+
+fn no_rate() -> Pace {
+    panic!("without a write rate, admission does not read the clock")
 }
 
 fn delete(key: &'static str, range_end: &'static str) -> pb::DeleteRangeRequest {
@@ -48,6 +58,7 @@ async fn only_root_changes_rules_even_if_another_user_may_write_all_keys() {
     assert_eq!(call(&client, user, DELETE, &delete("\0", "\0")).await.code(), 0, "there are no rules yet");
     assert_eq!(verdict(&call(&client, user, PUT, &put_rule("", 0)).await), denied());
     assert_eq!(verdict(&call(&client, user, TXN, &nested(RequestPut(put_rule("", 0)))).await), denied());
+    assert_eq!(verdict(&call(&client, user, PUT, &put_rate("")).await), denied());
     assert_eq!(call(&client, root, PUT, &put_rule("", 0)).await.code(), 0);
     for covering in [delete("\0", "\0"), delete("_", "a"), delete("__retcd/quota/", "")] {
         assert_eq!(verdict(&call(&client, user, DELETE, &covering).await), denied());
@@ -79,13 +90,48 @@ async fn a_caller_without_permission_learns_nothing_about_rules() {
 }
 
 #[tokio::test]
+async fn only_writes_that_are_applied_use_up_a_write_rate() {
+    let config = Config { max_request_bytes: 10_000, ..Config::default() };
+    let (fixture, client) = fixture_with(config).await;
+    let root = login(&client, "root").await;
+    let user = login(&client, "u").await;
+    let (root, user) = (Some(&root[..]), Some(&user[..]));
+    assert_eq!(call(&client, root, PUT, &put_rate("z")).await.code(), 0);
+
+    let large = pb::PutRequest { value: vec![0; 8000].into(), ..put("z") };
+    let too_large = pb::PutRequest { value: vec![0; 20_000].into(), ..put("z") };
+    let not_taken = nested(pb::request_op::Request::RequestPut(large.clone()));
+    for _ in 0..5 {
+        assert_eq!(verdict(&call(&client, user, PUT, &large).await), denied());
+        assert_eq!(call(&client, None, PUT, &large).await.code(), 3);
+        assert_eq!(call(&client, root, PUT, &too_large).await.code(), 3);
+        assert_eq!(call(&client, root, PUT, &pb::PutRequest { lease: 9, ..large.clone() }).await.code(), 5);
+        assert_eq!(call(&client, root, TXN, &not_taken).await.code(), 0);
+    }
+
+    for _ in 0..3 {
+        assert_eq!(call(&client, root, PUT, &large).await.code(), 0);
+    }
+    let refused = call(&client, root, PUT, &large).await;
+    assert!(refused.code() == 8 && refused.text().starts_with(RATE_REFUSAL), "{}", refused.text());
+    assert_eq!(verdict(&call(&client, user, PUT, &large).await), denied());
+    assert_eq!(call(&client, root, DELETE, &delete("z", "")).await.code(), 0);
+
+    *fixture.member.now.lock() += Duration::from_secs(10);
+    assert_eq!(call(&client, root, PUT, &large).await.code(), 0);
+}
+
+#[tokio::test]
 async fn a_failed_compare_an_error_and_a_timeout_release_the_reservation() {
     let fixture = start_with(Config::default(), |_| {});
     let (client, member) = (fixture.client().await, &fixture.member);
     assert_eq!(call(&client, None, PUT, &put_rule("k", 1)).await.code(), 0);
     let is_free = || {
         let request = pb::InternalRaftRequest { put: Some(put("k")), ..Default::default() };
-        matches!(member.shared().prefix_quotas().admit(member.store(), &request), Verdict::Admitted(_))
+        matches!(
+            member.shared().prefix_quotas().admit(member.store(), &request, &no_rate),
+            Verdict::Admitted(_)
+        )
     };
     let released = || {
         crate::support::within(async {
@@ -128,7 +174,7 @@ async fn a_write_whose_response_is_delayed_holds_no_reservation() {
 
         let third = pb::InternalRaftRequest { put: Some(put("k3")), ..Default::default() };
         assert!(matches!(
-            member.shared().prefix_quotas().admit(member.store(), &third),
+            member.shared().prefix_quotas().admit(member.store(), &third, &no_rate),
             Verdict::Admitted(_)
         ));
         member.delays_responses.send_replace(false);

@@ -9,6 +9,7 @@ use client::proto::etcdserverpb as pb;
 use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse, TopSpaceRequest};
 use client::{Client, Code, Error};
 use gotext::quote;
+use prefix_quota::RATE_PREFIX;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -58,11 +59,21 @@ impl Members {
 
     /// Returns the rules and their use, or `None` if no member reported them.
     pub fn listing(&self) -> Option<Listing> {
-        let responses = self.all.iter().filter_map(|member| match &member.answer {
+        let mut responses: Vec<_> = self.responses().collect();
+        // The first response provides the rules, so it should not be one that lacks their write rates.
+        responses.sort_by_key(|response| !response.limits_write_rates);
+        Listing::from_members(&responses)
+    }
+
+    fn responses(&self) -> impl Iterator<Item = &QuotaListResponse> {
+        self.all.iter().filter_map(|member| match &member.answer {
             Answer::Enforces(response) => Some(response),
             _ => None,
-        });
-        Listing::from_members(&responses.collect::<Vec<_>>())
+        })
+    }
+
+    pub fn any_limits_rates(&self) -> bool {
+        self.responses().any(|response| response.limits_write_rates)
     }
 
     pub fn all_ignore(&self) -> bool {
@@ -80,6 +91,9 @@ impl Members {
         let warning = |member: &Member| {
             let name = if member.name.is_empty() { format!("{:x}", member.id) } else { quote(&member.name) };
             match &member.answer {
+                Answer::Enforces(response) if ignores_a_rate(response) => Some(format!(
+                    "member {name} does not limit write rates, because it runs an older retcd release"
+                )),
                 Answer::Enforces(_) => None,
                 Answer::Ignores => Some(format!(
                     "member {name} does not enforce quota rules, because it runs etcd or an older retcd release. Writes \
@@ -106,6 +120,10 @@ impl Members {
         };
         self.all.iter().map(member).collect()
     }
+}
+
+fn ignores_a_rate(response: &QuotaListResponse) -> bool {
+    !response.limits_write_rates && response.unreadable.iter().any(|rule| rule.key.starts_with(RATE_PREFIX))
 }
 
 /// Returns whether a member is still counting the existing keys under a rule's prefix.

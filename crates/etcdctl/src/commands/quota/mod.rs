@@ -1,8 +1,8 @@
-//! `quota set`, `quota list` and `quota delete`: the rules that limit the keys and bytes under a prefix.
+//! `quota set`, `quota list` and `quota delete`: the rules that limit the keys, bytes and write rate under a prefix.
 //!
-//! A rule is an ordinary key (see the crate `prefix-quota`), so any server stores it, but only retcd members enforce
-//! it. `set` and `list` therefore ask every member whether it enforces rules ([`members`]), and warn about each one that
-//! does not. `set` fails unless a member confirms the rule. [`rules`] holds the listing and its output formats.
+//! A rule is one or two ordinary keys (see the crate `prefix-quota`), so any server stores it, but only retcd members
+//! enforce it. `set` and `list` therefore ask every member whether it enforces rules ([`members`]), and warn about each
+//! one that does not. `set` fails unless a member confirms the rule. [`rules`] holds the listing and its output formats.
 
 mod members;
 mod rules;
@@ -13,10 +13,13 @@ use cli::size::Size;
 use cli::text::{printable_json, shell_word};
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::etcdserverpb as pb;
+use client::proto::etcdserverpb::request_op::Request;
 use client::proto::mvccpb::KeyValue;
-use client::{Client, Code, Error};
+use client::{Client, Code, Error, Op, Txn};
 use gotext::{quote, size};
-use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, RuleError, is_rule_key, rule_key};
+use prefix_quota::{
+    Entry, MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, RuleError, combine, keys_of, limited_prefix,
+};
 use serde_json::json;
 
 use self::members::Members;
@@ -33,6 +36,11 @@ pub const SET_FLAGS: &[FlagSpec] = &[
         "max-bytes",
         Kind::Text,
         "maximum size of the current keys and values, such as 500MB, 8GiB, or 20% of the database quota; 0 allows none (default: no limit)",
+    ),
+    FlagSpec::new(
+        "write-rate",
+        Kind::Text,
+        "maximum size written per second through each member, such as 100KiB; at least 1kB (default: no limit)",
     ),
     FlagSpec::new(
         "each-child",
@@ -70,10 +78,11 @@ pub async fn set(session: &mut Session) -> Result<(), Failure> {
             size(share.of(quota))
         ));
     }
-    refuse_excess(&settings, &client, &rule).await?;
+    let previous = stored(&settings.limited(&client), &rule.prefix).await?;
+    refuse_excess(&settings, &client, &rule, previous.len()).await?;
     warn_of_likely_mistakes(&settings, &client, &rule).await;
-    let previous = store(&settings, &client, &rule, waits).await?;
-    let previous = previous.and_then(|kv| Rule::decode(&kv.key, &kv.value).ok()).filter(|old| *old != rule);
+    store(&settings, &client, &rule, waits).await?;
+    let previous = rule_in(&previous).filter(|old| *old != rule);
     if format != Format::Json {
         say(format!("Stored the rule for {}: {}", subject(&rule), limits(&rule)));
         if let Some(old) = previous {
@@ -112,6 +121,11 @@ pub async fn set(session: &mut Session) -> Result<(), Failure> {
                 );
             }
             return Ok(());
+        }
+        (Some(_), None) if rule.write_rate.is_some() && !members.any_limits_rates() => {
+            "the rule is stored, but no member confirmed that it limits the write rate: upgrade the members, and run \
+             `etcdctl quota list`"
+                .to_owned()
         }
         (Some(_), None) => format!(
             "the rule was stored, but is not in effect: another client has changed it, or there are more than {MAX_RULES} \
@@ -155,14 +169,19 @@ pub async fn delete(session: &mut Session) -> Result<(), Failure> {
     let prefix = session.invocation.args[0].clone();
     let (settings, client) = session.open().await?;
     let format = format(&settings)?;
-    let deleted = settings.limited(&client).kv().delete(rule_key(&prefix)).await?.deleted;
-    if deleted == 0 {
+
+    // No transaction, because etcd 3.5 refuses every one while its database is full.
+    let mut deleted_keys = 0;
+    for key in keys_of(&prefix) {
+        deleted_keys += settings.limited(&client).kv().delete(key).await?.deleted;
+    }
+    if deleted_keys == 0 {
         let text =
             format!("there is no rule for {}: `etcdctl quota list` shows the exact prefixes", quote(&prefix));
         return Err(Failure::new(ERROR, text));
     }
     say(match format {
-        Format::Json => json!({"deleted": deleted}).to_string(),
+        Format::Json => json!({"deleted": 1}).to_string(),
         _ => format!("Deleted the rule for {}", quote(&prefix)),
     });
     Ok(())
@@ -192,11 +211,13 @@ fn requested(flags: &Flags, prefix: &[u8]) -> Result<(Rule, Option<Size>), Failu
     });
     let max_bytes = given("max-bytes").map(|text| Size::parse(&text)).transpose();
     let max_bytes = max_bytes.map_err(|reason| Failure::arguments(format!("--max-bytes {reason}")))?;
+    let write_rate = given("write-rate").map(|text| parse_rate(&text)).transpose()?;
     let mode = flags.text("mode");
     let rule = Rule {
         prefix: prefix.to_vec(),
         max_keys: max_keys.transpose()?,
         max_bytes: max_bytes.map(|size| size.of(0)),
+        write_rate,
         each_child: flags.bool("each-child"),
         mode: Mode::parse(&mode).ok_or_else(|| {
             Failure::arguments(format!("--mode {} is neither enforce nor warn", quote(&mode)))
@@ -204,8 +225,19 @@ fn requested(flags: &Flags, prefix: &[u8]) -> Result<(Rule, Option<Size>), Failu
     };
     match rule.validate() {
         Ok(()) => Ok((rule, max_bytes)),
-        Err(RuleError::NoLimit) => Err(Failure::arguments("pass --max-keys, --max-bytes or both")),
+        Err(RuleError::NoLimit) => Err(Failure::arguments("pass --max-keys, --max-bytes or --write-rate")),
         Err(error) => Err(Failure::arguments(error)),
+    }
+}
+
+/// Also accepts the `/s` with which rates are printed.
+fn parse_rate(text: &str) -> Result<u64, Failure> {
+    match Size::parse(text.strip_suffix("/s").unwrap_or(text)) {
+        Ok(Size::Bytes(bytes)) => Ok(bytes),
+        Ok(Size::Share { .. }) | Err(_) => Err(Failure::arguments(format!(
+            "--write-rate {} is not a size per second: write a number and a unit, such as 100KiB",
+            quote(text)
+        ))),
     }
 }
 
@@ -220,7 +252,7 @@ fn format(settings: &Settings) -> Result<Format, Failure> {
 }
 
 fn all_rules() -> pb::RangeRequest {
-    pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::Op::get(RULE_PREFIX) }
+    pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..Op::get(RULE_PREFIX) }
 }
 
 async fn warn_of_likely_mistakes(settings: &Settings, client: &Client, rule: &Rule) {
@@ -243,37 +275,57 @@ async fn warn_of_likely_mistakes(settings: &Settings, client: &Client, rule: &Ru
     }
 }
 
-/// Refuses a new rule if members already read as many as they can. It could displace a rule that sorts after it.
-async fn refuse_excess(settings: &Settings, client: &Client, rule: &Rule) -> Result<(), Failure> {
+/// Returns the existing keys of the rule for a prefix.
+async fn stored(client: &Client, prefix: &[u8]) -> Result<Vec<KeyValue>, Error> {
+    let mut found = Vec::new();
+    for key in keys_of(prefix) {
+        found.extend(client.kv().get(key).await?.kvs);
+    }
+    Ok(found)
+}
+
+/// Returns the rule that members read from the result of [`stored`].
+fn rule_in(stored: &[KeyValue]) -> Option<Rule> {
+    let permanent = stored.iter().filter(|kv| kv.lease == 0);
+    combine(permanent.filter_map(|kv| Rule::decode(&kv.key, &kv.value).ok()).collect()).pop()
+}
+
+/// Refuses a new rule key if members already read as many as they can. It could displace a rule that sorts after it.
+async fn refuse_excess(
+    settings: &Settings,
+    client: &Client,
+    rule: &Rule,
+    replaced_keys: usize,
+) -> Result<(), Failure> {
     let client = settings.limited(client);
     let count = client.call(pb::RangeRequest { count_only: true, ..all_rules() }).await?.count;
-    if count >= MAX_RULES as i64 && client.kv().get(rule.key()).await?.kvs.is_empty() {
+    let added =
+        rule.entries().iter().filter(|entry| entry.value.is_some()).count().saturating_sub(replaced_keys);
+    if added > 0 && count + added as i64 > MAX_RULES as i64 {
         let text = format!(
-            "there are {count} rules, and members read at most {MAX_RULES}: delete a rule first, or cover many prefixes with --each-child"
+            "there are {count} rule keys, and members read at most {MAX_RULES}: delete a rule first, or cover many prefixes with --each-child"
         );
         return Err(Failure::new(ERROR, text));
     }
     Ok(())
 }
 
-/// Writes the rule, and returns the key that it replaced, if that is known.
-async fn store(
-    settings: &Settings,
-    client: &Client,
-    rule: &Rule,
-    waits: bool,
-) -> Result<Option<KeyValue>, Failure> {
-    let request = pb::PutRequest { prev_kv: true, ..client::Op::put(rule.key(), rule.value()) };
+/// Writes the rule, and removes the limits that it does not have.
+async fn store(settings: &Settings, client: &Client, rule: &Rule, waits: bool) -> Result<(), Failure> {
+    let txn = rule.entries().into_iter().fold(Txn::new(), |txn, Entry { key, value }| match value {
+        Some(value) => txn.and_then(Request::RequestPut(Op::put(key, value))),
+        None => txn.and_then(Request::RequestDeleteRange(Op::delete(key))),
+    });
+    let request = txn.build();
     let client = settings.limited(client);
     match client.call(request.clone()).await {
         Err(error) if is_no_space(&error) => {}
-        answer => return Ok(answer?.prev_kv),
+        answer => return Ok(answer.map(drop)?),
     }
     // The write that raises the alarm can be applied although it gets this error.
-    let stored = client.kv().get(rule.key()).await?.kvs;
-    if stored.first().is_some_and(|kv| kv.value == request.value && kv.lease == 0) {
+    if rule_in(&stored(&client, &rule.prefix).await?).as_ref() == Some(rule) {
         warn("the NOSPACE alarm is active. A rule frees no space: run `etcdctl doctor`".to_owned());
-        return Ok(None);
+        return Ok(());
     }
     if !waits {
         return Err(Failure::new(ERROR, NO_SPACE));
@@ -286,7 +338,7 @@ async fn store(
             Err(error) if is_no_space(&error) => {}
             // Members do not answer while they are restarted with a larger quota, or while etcd defragments.
             Err(error) if matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded)) => {}
-            answer => return Ok(answer?.prev_kv),
+            answer => return Ok(answer.map(drop)?),
         }
     }
 }
@@ -310,9 +362,9 @@ async fn counted(settings: &Settings, client: &Client, rule: &Rule) -> Result<Me
 
 /// Returns the shell command that deletes a rule key, as a member reports it.
 fn delete_command(key: &[u8]) -> String {
-    let prefix = if is_rule_key(key) { &key[RULE_PREFIX.len()..] } else { key };
+    let prefix = key.strip_prefix(RULE_PREFIX).unwrap_or(key);
     // Members truncate a key that is too long for a rule. All keys that start with the truncated key are unreadable.
-    let is_cut = prefix.len() > prefix_quota::MAX_PREFIX_BYTES;
+    let is_cut = limited_prefix(key).is_some_and(|limited| limited.len() > prefix_quota::MAX_PREFIX_BYTES);
     if key.contains(&0) {
         // A command-line argument cannot hold a NUL byte, but the input of `txn` can spell one.
         let request = format!("del {}{}", if is_cut { "--prefix " } else { "" }, quote(key));
@@ -334,6 +386,8 @@ fn warn(text: String) {
 
 #[cfg(test)]
 mod tests {
+    use prefix_quota::rule_key;
+
     use super::*;
 
     fn parsed(line: &[&'static str]) -> Result<Rule, String> {
@@ -359,9 +413,18 @@ mod tests {
     }
 
     #[test]
+    fn a_write_rate_is_a_size_per_second() {
+        for flag in ["--write-rate=100KiB", "--write-rate=100 KiB/s"] {
+            assert_eq!(parsed(&["/a/", flag]).map(|rule| rule.write_rate), Ok(Some(100 << 10)));
+        }
+    }
+
+    #[test]
     fn mistakes_name_the_flag() {
         for (line, expected) in [
-            (&["/a/"][..], "pass --max-keys, --max-bytes or both"),
+            (&["/a/"][..], "pass --max-keys, --max-bytes or --write-rate"),
+            (&["/a/", "--write-rate=5%"], "--write-rate \"5%\" is not a size per second"),
+            (&["/a/", "--write-rate=100"], "at least 1000 bytes"),
             (&["/a/", "--max-keys=-1"], "--max-keys \"-1\" is not a number"),
             (&["/a/", "--max-keys="], "--max-keys \"\" is not a number"),
             (&["/a/", "--max-bytes=lots"], "--max-bytes \"lots\" is not a size"),

@@ -7,12 +7,13 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use client::proto::mvccpb::KeyValue;
 use client::proto::retcdpb::{QuotaChild, QuotaListResponse, QuotaRule, QuotaUnreadableRule};
 use gotext::{counted, quote, size};
-use prefix_quota::{MAX_PREFIX_BYTES, MAX_RULES, Mode, RULE_PREFIX, Rule, label};
+use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, Rule, combine, label, truncated};
 use serde_json::{Value, json};
 
 use super::delete_command;
 
-const HEADING: [&str; 8] = ["PREFIX", "MODE", "KEYS", "MAX KEYS", "SIZE", "MAX SIZE", "REFUSED", "WARNED"];
+const HEADING: [&str; 9] =
+    ["PREFIX", "MODE", "KEYS", "MAX KEYS", "SIZE", "MAX SIZE", "REFUSED", "WARNED", "WRITE RATE"];
 
 #[derive(Default)]
 pub struct Listing {
@@ -39,12 +40,18 @@ pub fn subject(rule: &Rule) -> String {
 
 /// Returns a rule's limits and mode, such as `at most 10 keys and 1.0 MB, mode enforce`.
 pub fn limits(rule: &Rule) -> String {
-    let limits: Vec<_> = rule.max_keys.map(keys).into_iter().chain(rule.max_bytes.map(size)).collect();
+    let write_rate = rule.write_rate.map(|bytes| format!("{} of writes per member", rate(bytes)));
+    let limits: Vec<_> =
+        [rule.max_keys.map(keys), rule.max_bytes.map(size), write_rate].into_iter().flatten().collect();
     format!("at most {}, mode {}", limits.join(" and "), rule.mode.name())
 }
 
 fn keys(count: u64) -> String {
     counted(count, "key")
+}
+
+fn rate(bytes_per_second: u64) -> String {
+    format!("{}/s", size(bytes_per_second))
 }
 
 impl Listing {
@@ -59,9 +66,10 @@ impl Listing {
                     counts.warned += response.rules[index].warned;
                 }
             }
-            let QuotaRule { max_keys, max_bytes, each_child, .. } = counts;
+            let QuotaRule { max_keys, max_bytes, write_rate, each_child, .. } = counts;
             let mode = if counts.warn_only { Mode::Warn } else { Mode::Enforce };
-            let rule = Rule { prefix: counts.prefix.to_vec(), max_keys, max_bytes, each_child, mode };
+            let rule =
+                Rule { prefix: counts.prefix.to_vec(), max_keys, max_bytes, write_rate, each_child, mode };
             Listed { rule, counts: Some(counts) }
         };
         let rules = first.rules.iter().map(listed).collect();
@@ -71,18 +79,20 @@ impl Listing {
     /// Reads the rules from their keys as a member would, for a cluster in which no member does.
     pub fn from_keys(kvs: &[KeyValue]) -> Self {
         let mut listing = Self { excess: kvs.len().saturating_sub(MAX_RULES) as u64, ..Self::default() };
+        let mut parts = Vec::new();
         for kv in kvs.iter().take(MAX_RULES) {
             let reason = match Rule::decode(&kv.key, &kv.value) {
                 Ok(rule) if kv.lease == 0 => {
-                    listing.rules.push(Listed::uncounted(rule));
+                    parts.push(rule);
                     continue;
                 }
                 Ok(_) => "the key is attached to a lease".to_owned(),
                 Err(error) => error.to_string(),
             };
-            let key = kv.key.slice(..kv.key.len().min(RULE_PREFIX.len() + MAX_PREFIX_BYTES + 1));
+            let key = kv.key.slice(..truncated(&kv.key).len());
             listing.unreadable.push(QuotaUnreadableRule { key, reason });
         }
+        listing.rules = combine(parts).into_iter().map(Listed::uncounted).collect();
         listing
     }
 
@@ -133,6 +143,7 @@ impl Listing {
                 each(&max_bytes),
                 cell(&|counts| counts.refused.to_string()),
                 cell(&|counts| counts.warned.to_string()),
+                each(&rule.write_rate.map(rate).unwrap_or_default()),
             ]);
             for QuotaChild { prefix, keys, bytes } in listed.children() {
                 let (keys, bytes) = (format!("{bound}{keys}"), format!("{bound}{}", size(*bytes)));
@@ -253,7 +264,7 @@ impl Listed {
 
     /// An absent limit is null, and so is `use` if no member counts.
     pub fn json(&self) -> Value {
-        let Rule { prefix, max_keys, max_bytes, each_child, mode } = &self.rule;
+        let Rule { prefix, max_keys, max_bytes, write_rate, each_child, mode } = &self.rule;
         let child =
             |child: &QuotaChild| named(&child.prefix, json!({"keys": child.keys, "bytes": child.bytes}));
         let usage = self.counts.as_ref().map(|counts| {
@@ -269,6 +280,7 @@ impl Listed {
         let fields = json!({
             "maxKeys": max_keys,
             "maxBytes": max_bytes,
+            "writeRate": write_rate,
             "eachChild": each_child,
             "mode": mode.name(),
             "use": usage,
@@ -341,7 +353,7 @@ mod tests {
             json!({"keys": 1, "bytes": 40, "counting": false, "refused": 0, "warned": 0, "children": []});
         assert_eq!(
             shown["rules"][0],
-            json!({"prefix": "L2Ev", "label": "/a/", "maxKeys": null, "maxBytes": 5000, "eachChild": false, "mode": "enforce", "use": usage})
+            json!({"prefix": "L2Ev", "label": "/a/", "maxKeys": null, "maxBytes": 5000, "writeRate": null, "eachChild": false, "mode": "enforce", "use": usage})
         );
         assert_eq!(
             shown["rules"][1]["use"]["children"][1],

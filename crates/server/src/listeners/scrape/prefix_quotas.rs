@@ -19,6 +19,7 @@ pub(super) fn refresh(node: &Node, metrics: &Metrics) {
             limits.extend(limit.map(|limit| (labels.clone(), gauge(limit))));
             used.push((labels, gauge(value)));
         }
+        limits.extend(rule.write_rate.map(|rate| ([prefix.clone(), "write_rate".to_owned()], gauge(rate))));
         refusals.push(([prefix.clone()], refused));
         warnings.push(([prefix], warned));
     }

@@ -356,6 +356,20 @@ fn the_live_table_reacts_to_keys_and_restores_the_terminal() -> anyhow::Result<(
 }
 
 #[test]
+fn a_row_shows_the_writes_that_a_write_rate_refused() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &[])?;
+    let ctl = etcdctl(&member);
+    ctl.run(&["quota", "set", "/app/", "--write-rate=1kB"])?.success()?;
+    let put = || interop::cluster::write_key(&member, "/app/a/1", vec![b'v'; 900_000]).is_ok();
+    ensure!([put(), put(), put(), put()] == [true, true, true, false]);
+
+    let report = totals(&ctl, &["--filter=/app/"])?;
+    ensure!(counts(&report, "/app/a/", ["writes", "errors"])? == [4, 1], "{report}");
+    ensure!(row(&report, "/app/a/")?["quota_percent"].is_null(), "{report}");
+    Ok(())
+}
+
+#[test]
 fn a_row_shows_its_refused_writes_and_its_quota() -> anyhow::Result<()> {
     let member = Member::start(&subject(), &[])?;
     let ctl = etcdctl(&member);
