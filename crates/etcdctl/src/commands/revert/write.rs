@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
+use std::sync::Once;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cli::Flags;
@@ -9,9 +11,10 @@ use cli::terminal::is_yes;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request;
-use client::{Client, Condition, Op, Txn};
+use client::{Client, Condition, Error, Op, Txn};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use history::{Revisions, escaped};
+use prefix_quota::RATE_REFUSAL;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::failed;
@@ -24,6 +27,8 @@ use crate::session::Settings;
 const MAX_CONCURRENT_TXNS: usize = 16;
 /// Without a terminal, a line reports each multiple of this many keys.
 const PROGRESS_KEYS: usize = 2_000;
+/// The pause after a write rate has refused a transaction. Members save up at least this much of an unused rate.
+const RATE_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Consent {
@@ -76,7 +81,7 @@ impl Written {
         for concurrent in plan.schedule.stages.iter().flat_map(|stage| stage.chunks(MAX_CONCURRENT_TXNS)) {
             let mut answers = FuturesUnordered::from_iter(concurrent.iter().map(|txn| async move {
                 let changes = &plan.changes[txn.changes.clone()];
-                (txn, changes, settings.limited(client).kv().txn(transaction(plan, changes)).await)
+                (txn, changes, send(settings, client, transaction(plan, changes)).await)
             }));
 
             // After a failure, the other answers are still counted.
@@ -137,6 +142,23 @@ impl Written {
             cli::progress::show(&line);
         } else if earlier_keys / PROGRESS_KEYS < self.keys / PROGRESS_KEYS {
             eprintln!("{line}");
+        }
+    }
+}
+
+/// Repeats a transaction for as long as a write rate refuses it. A refused one was not applied.
+async fn send(settings: &Settings, client: &Client, txn: Txn) -> Result<pb::TxnResponse, Error> {
+    static NOTICE: Once = Once::new();
+
+    loop {
+        match settings.limited(client).kv().txn(txn.clone()).await {
+            Err(Error::Rpc { message, .. }) if message.starts_with(RATE_REFUSAL) => {
+                NOTICE.call_once(|| {
+                    crate::advice::say("A quota rule limits the write rate here. Continuing at that rate.");
+                });
+                tokio::time::sleep(RATE_PAUSE).await;
+            }
+            answer => return answer,
         }
     }
 }

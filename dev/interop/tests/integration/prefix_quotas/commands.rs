@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use interop::cluster::{Cluster, ask, eventually, status};
+use interop::cluster::{Cluster, ask, eventually, status, write_key};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
 use interop::programs::{oracle, retcd_binary, subject, subject_as, upstream};
@@ -12,6 +12,8 @@ use prefix_quota::{MAX_RULES, Rule};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
 use serde_json::{Value, json};
+
+use crate::space::recovery::value_of;
 
 fn try_run(member: &Member, args: &[&str]) -> anyhow::Result<Ran> {
     let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
@@ -289,5 +291,43 @@ fn a_revert_of_all_keys_leaves_the_rules() -> anyhow::Result<()> {
     let reverted = try_run(&member, &["backup", "revert", "--prefix=", "--to-revision=4", "--yes"])?;
     assert_eq!(says(reverted, 0, &["are not reverted"])?.stdout, "~ key\nReverted 1 key\n");
     assert_eq!(rules(&member)?, json!([["/changed/", 2], ["/created/", 3]]));
+    Ok(())
+}
+
+#[test]
+fn a_revert_waits_at_a_write_rate() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &[])?;
+    for number in 0..4 {
+        write_key(&member, format!("/a/{number}"), vec![b'v'; 900_000])?;
+    }
+    run(&member, &["del", "--prefix", "/a/"])?;
+    let set = run(&member, &["quota", "set", "/a/", "--max-keys=9", "--write-rate=1kB"])?;
+    ensure!(set.contains("at most 9 keys and 1.0 kB/s of writes per member, mode enforce"), "{set}");
+    assert_eq!(
+        value_of(&member, r#"retcd_prefix_quota_limit{prefix="/a/",resource="write_rate"} "#)?,
+        1000.0
+    );
+
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
+    let revert = std::thread::spawn(move || {
+        ctl.run(&["--command-timeout=30s", "backup", "revert", "--prefix=/a/", "--to-revision=5", "--yes"])
+    });
+    let is_refused = eventually("the revert is refused", || {
+        Ok(value_of(&member, r#"retcd_prefix_quota_refused_total{prefix="/a/"} "#)? > 0.0)
+    });
+    let put = try_run(&member, &["put", "/a/small", "v"]);
+
+    // The new rule has no write rate, so the revert can end.
+    run(&member, &["quota", "set", "/a/", "--max-keys=9"])?;
+    let reverted = says(revert.join().expect("the thread does not panic")?, 0, &["limits the write rate"])?;
+    is_refused?;
+    says(put?, 1, &["prefix write rate exceeded", "deleting keys does not help"])?;
+    ensure!(reverted.stdout.contains("Reverted 4 keys"), "{reverted:?}");
+
+    run(&member, &["quota", "set", "/a/", "--write-rate=1MB"])?;
+    let rule = &listing(&member)?["rules"][0];
+    assert_eq!(json!([rule["maxKeys"], rule["writeRate"]]), json!([null, 1_000_000]));
+    run(&member, &["quota", "delete", "/a/"])?;
+    assert_eq!(run(&member, &["get", "--prefix", "__retcd/"])?, "");
     Ok(())
 }
