@@ -6,12 +6,14 @@ pub const ERROR: i32 = 1;
 pub const BAD_CONNECTION: i32 = 2;
 /// An undo has not brought everything back.
 pub const INCOMPLETE: i32 = 2;
-/// The input on stdin is invalid.
+/// The input on stdin or in a file is invalid.
 pub const INVALID_INPUT: i32 = 3;
 /// A flag has an unsupported value.
 pub const BAD_FEATURE: i32 = 4;
 /// A watch or a snapshot was interrupted.
 pub const INTERRUPTED: i32 = 5;
+/// An import has found differences, and was told not to write them. No error of etcdctl has this code.
+pub const DIFFERENT: i32 = 10;
 /// The arguments are invalid.
 pub const BAD_ARGUMENTS: i32 = 128;
 

@@ -309,6 +309,20 @@ pub static ROOT: Command = group(
                  Requests:    put key1 \"a value\"    (also get and del, with their flags)\n",
             )
             .flags(&[FlagSpec::new("interactive", Kind::Bool, "prompt separately for the conditions, the success requests and the failure requests").short('i')]),
+        command("import", " <file|directory|-> [options]", Run::Import, "Loads keys from an export or a directory, or compares them")
+            .under(KEY_VALUE)
+            .in_full()
+            .flags(crate::commands::import::FLAGS)
+            .exactly(1)
+            .offers(Arguments::Files)
+            .long(
+                "Loads keys from the output of `etcdctl get -w json`, in a file or on stdin (-), or from a directory with one\n\
+                 file for each key. It checks the whole input first, writes only what differs, and works with upstream etcd.\n\
+                 To complete an interrupted import, run it again.\n\n\
+                 It lists the keys that it creates (+), changes (~), deletes (-) or skips (!). Keys with a lease and quota\n\
+                 rules are skipped. Only --prune deletes keys, and it asks for confirmation.\n\n\
+                 The exit code is 10 if --dry-run finds differences, or if you decline to write them. Formats: simple, json.\n",
+            ),
         command("compaction", " [options] <revision>", Run::Compaction, "Discards the history before a revision")
             .under(KEY_VALUE)
             .flags(&[FlagSpec::new("physical", Kind::Bool, "wait until the old revisions are removed from the database")]),

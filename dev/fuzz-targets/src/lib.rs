@@ -23,6 +23,7 @@ pub mod http2_bytes;
 mod input;
 pub mod json_body;
 pub mod jwt;
+pub mod key_export;
 pub mod kube_object;
 pub mod member_json;
 pub mod peer_stream;
@@ -85,4 +86,5 @@ pub const TARGETS: &[Target] = targets![
     salvage_files 300,
     process_files 5_000,
     age_header 5_000,
+    key_export 10_000,
 ];

@@ -132,7 +132,7 @@ macro_rules! smoke_tests {
 smoke_tests! {
     wal_records snap_file bolt_page bolt_image request raft_message grpc_bytes http2_bytes certificates json_body
     kube_object dns_reply websocket_frames jwt quota_rule peer_stream member_json repair_records salvage_files process_files
-    age_header
+    age_header key_export
 }
 
 /// Seed names must be unique, because they become file names in the corpus.

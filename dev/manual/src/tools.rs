@@ -36,6 +36,7 @@ pub(crate) fn etcdctl_page() -> String {
             ),
             ("4", "the output format or the value of a flag is not supported"),
             ("5", "the server cancelled a watch, or a snapshot could not be saved"),
+            ("10", "import found differences, and did not write them"),
             ("128", "invalid arguments"),
             ("other", "the exit status of the command that lock ran"),
         ],

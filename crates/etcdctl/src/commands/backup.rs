@@ -52,8 +52,9 @@ pub fn is_json(settings: &Settings) -> Result<bool, Failure> {
     match settings.printer.format {
         Format::Json => Ok(true),
         Format::Simple | Format::Table => Ok(false),
-        Format::Fields | Format::Protobuf => {
-            Err(Failure::new(BAD_FEATURE, "backup does not support this output format: use simple or json"))
-        }
+        Format::Fields | Format::Protobuf => Err(Failure::new(
+            BAD_FEATURE,
+            "this command does not support this output format: use simple or json",
+        )),
     }
 }

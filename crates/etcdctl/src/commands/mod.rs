@@ -7,6 +7,7 @@ mod check;
 pub mod console;
 pub mod doctor;
 mod endpoint;
+pub mod import;
 mod kv;
 mod lease;
 mod liveness;
@@ -42,6 +43,7 @@ pub enum Run {
     Put,
     Del,
     Txn,
+    Import,
     Compaction,
     Watch,
     LeaseGrant,
@@ -121,6 +123,7 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::Del => kv::del(session).await,
         Run::Compaction => kv::compaction(session).await,
         Run::Txn => txn::txn(session).await,
+        Run::Import => import::import(session).await,
         Run::Watch => watch::watch(session).await,
         Run::LeaseGrant => lease::grant(session).await,
         Run::LeaseRevoke => lease::revoke(session).await,

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 
 /// The number of keys per request.
 const PAGE_KEYS: usize = 500;
-const TXN_KEYS: usize = 32;
+pub const TXN_KEYS: usize = 32;
 /// The search for key roots looks into this many top folders, and this many levels deep.
 const MAX_TOP_FOLDERS: usize = 200;
 const MAX_ROOT_DEPTH: usize = 4;

@@ -1,6 +1,7 @@
 //! `backup revert` and [`undo`] write earlier values back to a running cluster.
 //!
-//! An undo concerns a range of revisions. A revert reverses all changes from a point until now.
+//! An undo concerns a range of revisions. A revert reverses all changes from a point until now. `import` shares
+//! their plan, preview and writing.
 //!
 //! Invariants:
 //! - Only the changes of the [`plan`] are written, and the plan is shown first.
@@ -10,15 +11,15 @@
 //! - Quota rules are never written: like users and roles, they are settings of the cluster.
 
 mod kubernetes;
-mod live;
+pub(super) mod live;
 mod local_replay;
 mod past;
-mod plan;
+pub(super) mod plan;
 mod plugin;
 mod preview;
-mod schedule;
+pub(super) mod schedule;
 pub mod undo;
-mod write;
+pub(super) mod write;
 
 use cli::text::printable_json;
 use cli::{FlagSpec, Flags, Kind};

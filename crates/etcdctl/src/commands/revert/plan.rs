@@ -66,6 +66,10 @@ pub enum Skip {
     OwnerReplaced,
     QuotaRule,
     NoValue,
+    /// The key has a lease in the input of an import, or in the cluster.
+    HasLease,
+    /// An imported directory cannot have this key, because its hidden files are left out.
+    Hidden,
 }
 
 /// Whether a key was written again after the value that an undo brings back.
@@ -324,6 +328,8 @@ impl Skip {
             }
             Self::OwnerReplaced => ("owner-replaced", "skipped: its owner now has another UID"),
             Self::NoValue => ("no-value", "skipped: no source has its value, which is older than the WAL"),
+            Self::HasLease => ("lease", "skipped: it has a lease, in the input or in the cluster"),
+            Self::Hidden => ("hidden", "skipped: it is named like a hidden file"),
             Self::QuotaRule => ("quota-rule", "skipped: it is a quota rule, which only `quota set` writes"),
         }
     }

@@ -1,6 +1,7 @@
 //! Tests the commands and the output of `etcdctl`. Features such as `doctor` and `undo` have their own modules.
 
 mod commands;
+mod import;
 mod output_formats;
 mod output_of_3_5;
 mod top;

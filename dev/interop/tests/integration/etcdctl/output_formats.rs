@@ -374,6 +374,7 @@ fn completion_offers_what_the_upstream_tool_offers() -> anyhow::Result<()> {
         "trial",
         "undo",
         "history",
+        "import",
     ];
     for line in lines {
         let offered = |tool: std::path::PathBuf| -> anyhow::Result<BTreeSet<String>> {

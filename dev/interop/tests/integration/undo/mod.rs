@@ -9,5 +9,5 @@ mod later_deletions;
 mod locks;
 mod marks;
 mod output;
-mod sources;
+pub mod sources;
 mod wal;

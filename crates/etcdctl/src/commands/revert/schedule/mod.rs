@@ -88,6 +88,21 @@ impl Schedule {
         schedule
     }
 
+    /// Schedules an import, whose keys have no leases and may be written in any order. Moves the deletions to the end,
+    /// where they wait until all values are written.
+    pub fn concurrent(changes: &mut [Change]) -> Self {
+        let is_deletion = |change: &Change| change.then.is_none();
+        changes.sort_by_key(is_deletion);
+
+        // The transaction that has both values and deletions gets a stage between the other two.
+        let mut stages = BTreeMap::<_, Vec<_>>::new();
+        for txn in Self::in_batches(changes).stages.into_iter().flatten() {
+            let ends = [txn.changes.start, txn.changes.end - 1].map(|index| is_deletion(&changes[index]));
+            stages.entry(ends).or_default().push(txn);
+        }
+        Self { stages: stages.into_values().collect(), ..Self::default() }
+    }
+
     fn in_batches(changes: &[Change]) -> Self {
         let mut schedule = Self::default();
         let mut start = 0;
@@ -110,16 +125,20 @@ pub fn fit_into_transaction<'a>(changes: impl IntoIterator<Item = &'a Change>) -
     let mut keys = 0;
     let mut bytes = 0;
     let mut lease = None;
-    for change @ Change { key, then, .. } in changes {
+    for change in changes {
         if leased(change).is_some_and(|kv| *lease.get_or_insert(kv.lease) != kv.lease) {
             return false;
         }
 
         keys += 1;
-        // The key counts twice, because it appears in both the transaction's comparison and its write.
-        bytes += 2 * key.len() + then.as_ref().map_or(0, |then| then.value.len());
+        bytes += request_bytes(change);
     }
     keys == 1 || (keys <= MAX_TXN_KEYS && bytes <= MAX_TXN_BYTES)
+}
+
+/// The key counts twice, because it appears in both the transaction's comparison and its write.
+pub fn request_bytes(Change { key, then, .. }: &Change) -> usize {
+    2 * key.len() + then.as_ref().map_or(0, |then| then.value.len())
 }
 
 /// Returns the value to be written, if it has a lease.

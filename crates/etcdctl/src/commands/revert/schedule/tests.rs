@@ -47,6 +47,23 @@ fn check(words: &str, expected: &str) {
 }
 
 #[test]
+fn an_import_deletes_only_after_all_values_are_written() {
+    let change = |number: usize| Change {
+        key: number.to_string().into(),
+        then: (number >= 250).then(KeyValue::default),
+        mod_revision: 2,
+        is_forced: false,
+        seniority: None,
+    };
+    let mut changes = Vec::from_iter((0..500).map(change));
+
+    let stages = Schedule::concurrent(&mut changes).stages;
+    let starts = stages.iter().map(|stage| Vec::from_iter(stage.iter().map(|txn| txn.changes.start)));
+    assert_eq!(Vec::from_iter(starts), [vec![0, 100], vec![200], vec![300, 400]]);
+    assert!(changes[..250].iter().all(|change| change.then.is_some()));
+}
+
+#[test]
 fn a_revision_has_one_object_of_each_resource() {
     check("rolebindings/n/a rolebindings/other/b", "a b");
     check("a.io/things/n/a -a.io/things/n/b -a.io/things/n/c", "a | b c");
