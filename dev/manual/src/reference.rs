@@ -129,8 +129,9 @@ fn settings_table(page: &mut Markdown, settings: impl Iterator<Item = &'static S
 }
 
 fn etcdctl_page() -> String {
-    let introduction = "`etcdctl` is the command-line client. It works with both retcd and etcd members, except for the `backup` \
-                        subcommands,\nwhich need a retcd member. `backup undo` works with etcd too.";
+    let introduction = "`etcdctl` is the command-line client. It works with both retcd and etcd members, except that `top`, the \
+                        enforcement of\n`quota` rules and the `backup` subcommands need retcd members. `backup undo` works \
+                        with etcd too.";
     let global_flags = "Each global flag also has an environment variable: `ETCDCTL_` followed by the flag's name in upper case \
                         with underscores,\nsuch as `ETCDCTL_ENDPOINTS`. If both are given, the flag is used and a warning is logged.";
     tool_page(&etcdctl::ROOT, &upstream::ETCDCTL, introduction, global_flags)
