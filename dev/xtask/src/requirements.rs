@@ -77,8 +77,8 @@ pub const ALL: &[Requirement] = &[
     UPSTREAM,
     Requirement {
         suite: "the commands of the manual",
-        provider: "command -v jq",
-        remedy: "apt install jq",
+        provider: "command -v jq && command -v python3 && tools/go version",
+        remedy: "apt install jq python3, and install Go 1.27 or micromamba",
         tests: &["the_commands_of_the_manual_work"],
     },
     Requirement {
