@@ -123,7 +123,7 @@ fn a_completed_reset_of_the_root_password_survives_a_repair() {
         damage(&disk);
 
         let repaired = Member::start(&disk).unwrap();
-        let password = repaired.parts.shared.auth().user("root").unwrap().password_hash.clone();
+        let password = repaired.parts.shared.auth().store().user("root").unwrap().password_hash.clone();
         assert_eq!(password, "final");
     }
 }
