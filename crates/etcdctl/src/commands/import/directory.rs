@@ -1,7 +1,8 @@
 //! Reads a directory that has one file for each key.
 //!
-//! A symbolic link is followed if its target is in the directory, even a hidden one: a Kubernetes volume links `name`
-//! to `..data/name`. Any other link is refused, so that a Git repository cannot copy the importing machine's files.
+//! A symbolic link is followed if its target is in the directory and is not hidden. Any other link is refused, so that a
+//! Git repository cannot copy the importing machine's files, such as a token in `.git/config`. Names that begin with two
+//! dots are an exception, because a Kubernetes volume links `name` to `..data/name`.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -38,14 +39,19 @@ fn has_hidden_name(path: &Path) -> bool {
     path.file_name().is_some_and(|name| is_hidden(name.as_bytes()))
 }
 
+fn may_link_to(root: &Path, target: &Path) -> bool {
+    let is_allowed = |name: &[u8]| !is_hidden(name) || name.starts_with(b"..");
+    target.strip_prefix(root).is_ok_and(|names| names.iter().all(|name| is_allowed(name.as_bytes())))
+}
+
 /// Returns `None` for a directory.
 fn read_file(root: &Path, found: &DirEntry) -> Result<Option<Entry>, Failure> {
     let path = found.path();
     if found.path_is_symlink()
-        && !path.canonicalize().map_err(|error| unreadable(path, &error))?.starts_with(root)
+        && !may_link_to(root, &path.canonicalize().map_err(|error| unreadable(path, &error))?)
     {
         return Err(invalid(format!(
-            "{} is a link that leaves the directory: remove it, or replace it by a copy",
+            "{} is a link that leaves the directory or leads to a hidden file: remove it",
             path.display()
         )));
     }
@@ -115,6 +121,19 @@ mod tests {
 
             let error = read(directory.path()).unwrap_err().text.unwrap();
             assert!(error.contains(expected), "{target}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_link_to_a_hidden_file_is_refused() {
+        for target in [".git", ".git/config"] {
+            let directory = tempfile::tempdir().unwrap();
+            std::fs::create_dir(directory.path().join(".git")).unwrap();
+            std::fs::write(directory.path().join(".git/config"), "token").unwrap();
+            symlink(target, directory.path().join("link")).unwrap();
+
+            let error = read(directory.path()).unwrap_err().text.unwrap();
+            assert!(error.contains("a hidden file"), "{target}: {error}");
         }
     }
 }
