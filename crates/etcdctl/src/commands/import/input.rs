@@ -46,6 +46,12 @@ impl Input {
         let source_prefix =
             if is_renamed || is_directory { flags.bytes("source-prefix") } else { prefix.clone() };
 
+        if entries.is_empty() {
+            return Err(invalid(
+                "the input has no key to import: check the directory, or the key and the --prefix flag of `etcdctl get`",
+            ));
+        }
+
         let mut input = Self { keys: BTreeMap::new(), prefix, is_directory };
         for entry in entries {
             input.add(entry, &source_prefix)?;

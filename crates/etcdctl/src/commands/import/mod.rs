@@ -55,7 +55,7 @@ pub async fn import(session: &mut Session) -> Result<(), Failure> {
     let input = Input::read(Path::new(OsStr::from_bytes(&session.invocation.args[0])), flags)?;
     if prunes && !input.has_values() {
         return Err(invalid(
-            "the input has no key to import, so --prune would empty the prefix: check the input",
+            "all keys of the input are skipped, so --prune would empty the prefix: check the input",
         ));
     }
 
