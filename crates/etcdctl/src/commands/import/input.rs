@@ -42,10 +42,19 @@ impl Input {
             return Err(Failure::arguments("--source-prefix requires --prefix, which replaces it"));
         }
 
-        let entries = if is_directory { read_directory(path, flags)? } else { read_export(path, flags)? };
         let source_prefix =
             if is_renamed || is_directory { flags.bytes("source-prefix") } else { prefix.clone() };
 
+        // `--prefix /app --prune` would write `/appname`, and delete `/app/name`.
+        let appends_names = is_directory || source_prefix.last().is_some_and(u8::is_ascii_punctuation);
+        if appends_names && prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
+            return Err(Failure::arguments(format!(
+                "names are appended to --prefix {}: end it with a separator, such as /",
+                quote(&prefix)
+            )));
+        }
+
+        let entries = if is_directory { read_directory(path, flags)? } else { read_export(path, flags)? };
         if entries.is_empty() {
             return Err(invalid(
                 "the input has no key to import: check the directory, or the key and the --prefix flag of `etcdctl get`",
@@ -114,15 +123,6 @@ fn is_stdin(path: &Path) -> bool {
 }
 
 fn read_directory(path: &Path, flags: &Flags) -> Result<Vec<Entry>, Failure> {
-    // `--prefix /app --prune` would write `/appname`, and delete `/app/name`.
-    let prefix = flags.bytes("prefix");
-    if prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
-        return Err(Failure::arguments(format!(
-            "file names are appended to --prefix {}: end it with a separator, such as /",
-            quote(&prefix)
-        )));
-    }
-
     let mut entries = directory::read(path)?;
     if flags.bool("trim-newline") {
         for Entry { value, .. } in &mut entries {
