@@ -10,7 +10,8 @@
 //! the burst for leases.
 //!
 //! A small write with a lease that finds the bucket empty may use a second bucket, which fills at half of the rate. It is
-//! charged to both, so that it delays the other writes instead of raising the total.
+//! charged to both, so that it delays the other writes instead of raising the total. In this bucket, a smaller write is
+//! admitted sooner than a larger one, because locks are the smallest writes.
 //!
 //! Deletions cost nothing, because each put pays for a tombstone. A put with `ignore_value` costs the stored value, which
 //! may still grow before the put is applied. Each scope therefore has only one such request in flight: whoever pays for
@@ -31,6 +32,8 @@ const PUT_OVERHEAD_BYTES: u64 = 256;
 /// The highest cost of a request that may use the bucket for leases.
 const SMALL_LEASED_BYTES: u64 = 4 << 10;
 const LEASED_BURST_BYTES: u64 = 64 << 10;
+/// The bucket for leases admits a write only while it holds this multiple of the cost. The rest is left to smaller ones.
+const LEASED_RESERVE_FACTOR: u64 = 8;
 const LEASED_RATE_DIVISOR: u64 = 2;
 /// Full buckets are not removed from a smaller table.
 const MIN_SWEPT_BUCKETS: usize = 64;
@@ -48,7 +51,7 @@ pub struct Pace {
 struct Allowance {
     scope: u64,
     bytes_per_second: u64,
-    burst_bytes: u64,
+    is_for_leases: bool,
 }
 
 impl Allowance {
@@ -61,6 +64,8 @@ impl Allowance {
 pub(super) struct Debit {
     allowance: Allowance,
     bytes: u64,
+    /// The write is admitted if at most this much is missing from the bucket.
+    tolerated_bytes: u64,
 }
 
 #[derive(Default)]
@@ -73,9 +78,7 @@ pub(super) struct Buckets {
 
 impl Buckets {
     fn admits(&self, debit: &Debit, now: Duration) -> bool {
-        let Debit { allowance, bytes } = *debit;
-        let tolerated_bytes = allowance.burst_bytes.saturating_add(bytes.min(allowance.burst_bytes));
-
+        let Debit { allowance, tolerated_bytes, .. } = *debit;
         self.full_at
             .get(&allowance)
             .is_none_or(|full_at| full_at.saturating_sub(now) <= allowance.time_to_earn(tolerated_bytes))
@@ -88,14 +91,14 @@ impl Buckets {
             self.kept = self.full_at.len();
         }
 
-        for Debit { allowance, bytes } in debits {
+        for Debit { allowance, bytes, .. } in debits {
             let full_at = self.full_at.entry(*allowance).or_default();
             *full_at = now.max(*full_at).saturating_add(allowance.time_to_earn(*bytes));
         }
     }
 
     pub(super) fn refund(&mut self, debits: &[Debit]) {
-        for Debit { allowance, bytes } in debits {
+        for Debit { allowance, bytes, .. } in debits {
             if let Some(full_at) = self.full_at.get_mut(allowance) {
                 *full_at = full_at.saturating_sub(allowance.time_to_earn(*bytes));
             }
@@ -120,13 +123,24 @@ impl Ledger {
         for charge in charges {
             let rule = &self.accounts[charge.rule].rule;
             let rate = rule.write_rate.expect("only rules with a write rate are charged for history");
-            let debit = |bytes_per_second, burst_bytes| Debit {
-                allowance: Allowance { scope: charge.scope, bytes_per_second, burst_bytes },
-                bytes: charge.cost.bytes,
+            let bytes = charge.cost.bytes;
+            let burst_bytes = pace.max_request_bytes.max(rate);
+            let common = Debit {
+                allowance: Allowance { scope: charge.scope, bytes_per_second: rate, is_for_leases: false },
+                bytes,
+                tolerated_bytes: burst_bytes.saturating_add(bytes.min(burst_bytes)),
             };
-            let common = debit(rate, pace.max_request_bytes.max(rate));
-            let leased = debit(rate / LEASED_RATE_DIVISOR, LEASED_BURST_BYTES);
-            let may_be_lock = charge.is_leased && charge.cost.bytes <= SMALL_LEASED_BYTES;
+            let leased = Debit {
+                allowance: Allowance {
+                    scope: charge.scope,
+                    bytes_per_second: rate / LEASED_RATE_DIVISOR,
+                    is_for_leases: true,
+                },
+                bytes,
+                tolerated_bytes: LEASED_BURST_BYTES
+                    .saturating_sub(bytes.saturating_mul(LEASED_RESERVE_FACTOR)),
+            };
+            let may_be_lock = charge.is_leased && bytes <= SMALL_LEASED_BYTES;
 
             if self.buckets.admits(&common, pace.now) {
                 metered.debits.push(common);

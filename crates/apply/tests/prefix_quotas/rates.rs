@@ -109,6 +109,17 @@ fn a_throttled_prefix_can_delete_and_lock_and_delays_no_other() {
 }
 
 #[test]
+fn a_lock_passes_beside_larger_writes_with_a_lease() {
+    for value_len in [100, 1000, 3500] {
+        let machine = limited(&rate_rule("/a/"));
+        machine.exhaust(&put_of(sized("/a/k", 100_000)), Duration::ZERO);
+        machine.exhaust(&leased("/a/heartbeat", value_len), Duration::ZERO);
+
+        assert!(machine.admit(&leased("/a/lock", 0)).is_ok(), "{value_len}");
+    }
+}
+
+#[test]
 fn the_largest_request_passes_beside_small_ones_that_take_the_whole_rate() {
     let machine = limited(&rate_rule("/a/"));
     let largest = put_of(sized("/a/large", DEFAULT_MAX_REQUEST_BYTES as usize));
