@@ -513,8 +513,8 @@ pub static ROOT: Command = group(
                         "Creates or replaces the quota rule for a prefix. Give at least one of --max-keys, --max-bytes and\n\
                          --write-rate. At a limit on keys or bytes, members refuse new keys under the prefix. Reads, deletes, lease\n\
                          renewals and small updates still work, and no key is deleted. History is not counted.\n\n\
-                         Above the write rate, a member refuses puts for a while. The history of the prefix grows to about the rate\n\
-                         times the number of members times the retention.\n\n\
+                         Above the write rate, a member refuses puts for a while. The history of the prefix grows to about twice the\n\
+                         rate times the number of members times the retention.\n\n\
                          kB, MB, GB and TB are powers of 1000, and KiB, MiB, GiB and TiB are powers of 1024.\n\n\
                          Upstream etcd members store rules but do not enforce them. The command names such members, and exits\n\
                          with status 1 unless a member confirms that it enforces the rule.\n",
