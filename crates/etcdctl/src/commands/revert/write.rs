@@ -154,7 +154,10 @@ async fn send(settings: &Settings, client: &Client, txn: Txn) -> Result<pb::TxnR
         match settings.limited(client).kv().txn(txn.clone()).await {
             Err(Error::Rpc { message, .. }) if message.starts_with(RATE_REFUSAL) => {
                 NOTICE.call_once(|| {
-                    crate::advice::say("A quota rule limits the write rate here. Continuing at that rate.");
+                    crate::advice::say(
+                        "A quota rule limits the write rate here, so this command waits. If other clients use up the rate, \
+                         stop them, or it may never finish. To find them, run as root: etcdctl top",
+                    );
                 });
                 tokio::time::sleep(RATE_PAUSE).await;
             }
