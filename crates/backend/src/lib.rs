@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use types::LogPosition;
 
 pub use bucket::BucketId;
-pub use crc::BufferedCrc;
+pub use crc::RecordCrc;
 pub use defrag::Defragmented;
 pub use error::Error;
 pub use integrity::DamagedRecords;
@@ -487,7 +487,7 @@ impl Backend {
     pub fn hash(&self) -> Result<u32, Error> {
         self.commit()?;
         let base = self.shared.view.load().base.clone();
-        let mut crc = BufferedCrc::default();
+        let mut crc = RecordCrc::default();
         for bucket in base.buckets() {
             let (name, bucket) = bucket?;
             crc.update(name);

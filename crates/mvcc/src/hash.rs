@@ -11,7 +11,7 @@
 //!
 //! **Source**: etcd `server/storage/mvcc/hash.go`.
 
-use backend::BufferedCrc;
+use backend::RecordCrc;
 use parking_lot::RwLockReadGuard;
 use types::{RecordKey, Revision};
 
@@ -40,7 +40,7 @@ pub struct HashKv {
 /// Computes a hash incrementally, one record at a time.
 #[derive(Clone, Debug)]
 pub(crate) struct Hasher {
-    crc: BufferedCrc,
+    crc: RecordCrc,
     compact_revision: i64,
     revision: i64,
     /// Whether a compaction at `revision` would delete all records up to that revision.
@@ -49,7 +49,7 @@ pub(crate) struct Hasher {
 
 impl Hasher {
     pub(crate) fn new(compact_revision: i64, revision: i64) -> Self {
-        let mut crc = BufferedCrc::default();
+        let mut crc = RecordCrc::default();
         crc.update(b"key");
         Self { crc, compact_revision, revision, keep_is_empty: false }
     }

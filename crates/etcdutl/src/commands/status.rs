@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backend::{BucketId, BufferedCrc, schema};
+use backend::{BucketId, RecordCrc, schema};
 use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
 use bolt::ReadTx;
 use cli::Invocation;
@@ -98,7 +98,7 @@ fn verify_checksum(disk: &dyn Disk, file: &std::path::Path) -> Result<(), Failur
 
 fn examine(tx: &ReadTx) -> Result<Status, Failure> {
     let mut found = Status { total_bytes: tx.size_bytes(), version: version(tx)?, ..Status::default() };
-    let mut crc = BufferedCrc::default();
+    let mut crc = RecordCrc::default();
     let mut live: HashSet<&[u8]> = HashSet::new();
     let mut progress = Progress::start("hashing", tx.size_bytes());
     for bucket in tx.buckets() {
