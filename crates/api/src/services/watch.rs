@@ -43,7 +43,7 @@ const SEND_BYTES: usize = 256 * 1024;
 /// A client that takes longer to read a queue of events counts as lagging; see [`crate::grpc::Budget`].
 const PROMPT_WITHIN: std::time::Duration = std::time::Duration::from_millis(500);
 /// On a member with a memory limit, events of at least this size are sent from the buffer that all watchers share.
-/// Copying them would multiply their size by the number of streams.
+/// Copying them would multiply their size by the number of streams. Without a limit, [`SEND_BYTES`] applies instead.
 const SHARED_BYTES: usize = 16 << 10;
 /// The estimated size of a watch response without its events, used to reserve buffer space. The real size is smaller
 /// unless the watch ID is very large.
@@ -66,7 +66,7 @@ pub async fn watch<M: Member>(
     let signal = Signal::default();
     let notified = signal.clone();
     let stream = Rc::new(member.hub().stream(move || notified.raise()));
-    let shared_bytes = if member.budget().is_some() { SHARED_BYTES } else { usize::MAX };
+    let shared_bytes = if member.budget().is_some() { SHARED_BYTES } else { SEND_BYTES };
     let out = Outbox::new(member.config().max_request_bytes + FRAGMENT_OVERHEAD_BYTES, shared_bytes);
     let mut session = Session {
         member,
