@@ -14,9 +14,19 @@ pub fn hex_escaped(bytes: &[u8]) -> String {
     encode(bytes, |high, low| [b'\\', b'x', high, low])
 }
 
+/// Appends a byte as `\xNN`.
+pub(crate) fn push_escaped(out: &mut String, byte: u8) {
+    out.push_str("\\x");
+    out.push(char::from(digit(byte >> 4)));
+    out.push(char::from(digit(byte & 15)));
+}
+
+fn digit(half: u8) -> u8 {
+    DIGITS[usize::from(half)]
+}
+
 /// `format` receives the two digits of a byte, and returns ASCII text.
 fn encode<const WIDTH: usize>(bytes: &[u8], format: impl Fn(u8, u8) -> [u8; WIDTH]) -> String {
-    let digit = |half: u8| DIGITS[usize::from(half)];
     let text: Vec<[u8; WIDTH]> =
         bytes.iter().map(|byte| format(digit(byte >> 4), digit(byte & 15))).collect();
     String::from_utf8(text.into_flattened()).expect("the text is ASCII")

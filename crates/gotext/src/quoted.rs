@@ -4,17 +4,27 @@ use std::fmt::Write as _;
 
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
+use crate::hex::push_escaped;
+
 /// Quotes bytes like Go's `%q`. Printable characters are kept, and everything else is escaped.
 pub fn quote(bytes: impl AsRef<[u8]>) -> String {
-    let mut out = String::from("\"");
-    for chunk in bytes.as_ref().utf8_chunks() {
+    quote_slice(bytes.as_ref())
+}
+
+/// Is not generic, so that it is optimised although some of its callers are not.
+fn quote_slice(bytes: &[u8]) -> String {
+    let mut out = String::with_capacity(bytes.len() + 2);
+    out.push('"');
+
+    for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             push_quoted(&mut out, character);
         }
         for byte in chunk.invalid() {
-            let _ = write!(out, "\\x{byte:02x}");
+            push_escaped(&mut out, *byte);
         }
     }
+
     out.push('"');
     out
 }
@@ -30,13 +40,13 @@ fn push_quoted(out: &mut String, character: char) {
         '\r' => "\\r",
         '\t' => "\\t",
         '\x0b' => "\\v",
+        '\0'..='\x1f' | '\x7f' => return push_escaped(out, character as u8),
         other if is_printable(other) => {
             out.push(other);
             return;
         }
         other => {
             let _ = match other as u32 {
-                code @ (..0x20 | 0x7f) => write!(out, "\\x{code:02x}"),
                 code @ ..0x10000 => write!(out, "\\u{code:04x}"),
                 code => write!(out, "\\U{code:08x}"),
             };
