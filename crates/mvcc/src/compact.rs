@@ -66,6 +66,7 @@ pub struct CompactionJob {
     pruned: bool,
     next: RecordKey,
     hasher: Hasher,
+    scanned: usize,
     deleted: usize,
     rewritten_bytes: usize,
     blocking_keys: Vec<Vec<u8>>,
@@ -99,6 +100,7 @@ impl CompactionJob {
             pruned: false,
             next: RecordKey::put(Revision::default()),
             hasher: Hasher::new(previous, revision),
+            scanned: 0,
             deleted: 0,
             rewritten_bytes: 0,
             blocking_keys: Vec::new(),
@@ -113,6 +115,11 @@ impl CompactionJob {
     /// Returns the compaction revision.
     pub fn revision(&self) -> i64 {
         self.revision
+    }
+
+    /// Returns the number of records scanned so far.
+    pub fn scanned(&self) -> usize {
+        self.scanned
     }
 
     /// Returns the number of records deleted so far.
@@ -195,16 +202,23 @@ impl Store {
             let batch = records.by_ref().take(limit);
             let batch: Vec<_> =
                 batch.map_while(|record| record.map_err(|error| failure = Some(error)).ok()).collect();
+            let user_keys = batch.iter().map(|(key, value)| {
+                record::key_of(value)
+                    .map_err(|source| ReadError::Malformed { revision: key.revision, source })
+            });
+            let user_keys = user_keys.collect::<Result<Vec<_>, _>>()?;
+
             let state = self.state.read();
             if state.epoch != job.epoch {
                 return Ok(Step { finished: true, deleted: 0, commit: false });
             }
+            state.index.prefetch(&user_keys);
+
             let deleted_before = set.record_deletes.len();
             let mut remaining_bytes = 0;
             let mut are_kept = [false; LOOKUPS_PER_LOCK];
-            for ((key, value), is_kept) in batch.iter().zip(&mut are_kept) {
-                let malformed = |source| ReadError::Malformed { revision: key.revision, source };
-                let entry = state.index.entry(record::key_of(value).map_err(malformed)?);
+            for (((key, value), user_key), is_kept) in batch.iter().zip(user_keys).zip(&mut are_kept) {
+                let entry = state.index.entry(user_key);
                 let kept = entry.and_then(|entry| entry.kept_by_compaction(job.revision));
                 *is_kept = kept.is_some_and(|kept| kept.revision() == key.revision);
                 if entry.is_some_and(|entry| entry.contains(key.revision)) {
@@ -231,6 +245,7 @@ impl Store {
         let discarded = failure.map(|error| self.pass_damage(job, &view, error)).transpose()?;
         let finished = is_at_end && discarded.is_none();
         let deleted = set.record_deletes.len();
+        job.scanned += scanned;
         job.deleted += deleted;
         if finished {
             set.changes.push(schema::set_finished_compact_revision(job.revision));

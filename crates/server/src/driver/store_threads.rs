@@ -52,6 +52,9 @@ const MAX_LISTED_RECORDS: usize = 4 << 20;
 const MAX_UNCOMMITTED_REWRITE_BYTES: usize = 1 << 20;
 /// The longest pause for the scan of a compaction, so that it can use most of a slow disk's read throughput.
 const MAX_SCAN_PAUSE: Duration = Duration::from_millis(10);
+/// A compaction pauses for its scan only while it has scanned this many records for each new revision. It also scans the
+/// records that stay, and the database grows without a limit if compactions remove less than clients write.
+const MIN_SCANNED_PER_REVISION: usize = 2;
 /// A compaction pauses for this many times as long as its commit has written, to leave the disk to the WAL.
 const WRITE_PAUSE_FACTOR: u32 = 3;
 /// The longest pause for a commit. A commit that took longer has met a stall, which says nothing about its cost.
@@ -378,6 +381,7 @@ impl CompactionThread {
         let mut in_index = Duration::ZERO;
         let mut pacer = env::pacing::Pacer::default();
         let mut committed_bytes = 0;
+        let first_revision = self.store.current_revision();
         loop {
             pacer.pause();
             let start = Instant::now();
@@ -418,7 +422,11 @@ impl CompactionThread {
             if step.finished {
                 return Ending::Finished;
             }
-            if !self.sleep(self.fixed_pause.unwrap_or_else(|| proportional_pause(scanning, writing))) {
+
+            let new_revisions = (self.store.current_revision() - first_revision).max(0) as usize;
+            let is_behind = !had_index && job.scanned() < MIN_SCANNED_PER_REVISION * new_revisions;
+            let pause = proportional_pause(if is_behind { Duration::ZERO } else { scanning }, writing);
+            if !self.sleep(self.fixed_pause.unwrap_or(pause)) {
                 return Ending::Stop;
             }
         }
