@@ -168,9 +168,9 @@ impl Attempts {
     fn may_hide_keys(&self, range: &KeyRange) -> bool {
         let overlaps = |prefix: &[u8]| range.contains(prefix) || range.start().starts_with(prefix);
         self.scope.selection.0.iter().any(|selector| match selector {
-            Selector::Key(key) | Selector::Single(key) => {
-                range.contains(key) && !self.by_key.contains_key(key)
-            }
+            Selector::Key(key) => range.contains(key) && !self.by_key.contains_key(key),
+            // A printed command stands for a whole incident, although it can name only the keys that are known.
+            Selector::Single(key) => range.contains(key),
             Selector::Prefix(prefix) => overlaps(prefix),
             Selector::Namespace(_) => self.scope.roots.iter().any(|root| overlaps(root.as_bytes())),
         })

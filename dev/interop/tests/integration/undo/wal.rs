@@ -101,7 +101,10 @@ fn only_a_deletion_that_can_hide_selected_keys_makes_the_result_incomplete() -> 
     let wal = format!("--source-wal-dir={}/member/wal", member.data_dir().display());
 
     let lease = grant(&member)?;
-    run_all(&member, "put a/single 1; del a/single; put a/range 1; put a/rest 1; del a/r --prefix")?;
+    run_all(
+        &member,
+        "put a/single 1; del a/single; put a/range 1; put a/rest 1; put a/route 1; del a/r --prefix",
+    )?;
     run_all(
         &member,
         &format!("put a/leased 1 --lease={lease}; lease revoke {lease}; lease revoke {old_lease}"),
@@ -111,13 +114,14 @@ fn only_a_deletion_that_can_hide_selected_keys_makes_the_result_incomplete() -> 
     for (selection, code) in [
         ("--prefix=a/s", 0),
         ("--exact-key=a/rest", 0),
+        ("--single-key=a/route", 2),
         ("--prefix=a/ra", 2),
         ("--prefix=a/l --without-leases", 2),
     ] {
         let undone = search(&member, code, &format!("undo {selection} {wal} --accept-wal-values --yes"))?;
         assert_eq!(undone.contains("may be incomplete"), code == 2, "{selection}");
     }
-    assert_eq!(values(&member)?, "a/leased 1 a/range 1 a/rest 1 a/single 1");
+    assert_eq!(values(&member)?, "a/leased 1 a/range 1 a/rest 1 a/route 1 a/single 1");
     Ok(())
 }
 
