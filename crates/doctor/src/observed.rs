@@ -311,6 +311,12 @@ pub struct LargePrefix {
     pub bytes: u64,
     /// Whether a quota rule stops the prefix before it fills the database.
     pub is_capped: bool,
+    /// The limit on keys in the enforced rule for exactly this prefix, which `quota set` would replace.
+    pub max_keys: Option<u64>,
+    /// The write rate of that rule, in bytes per second.
+    pub write_rate: Option<u64>,
+    /// Whether that rule limits each child of the prefix separately.
+    pub limits_each_child: bool,
     /// The member's database quota.
     pub quota_bytes: u64,
     /// The space in use in the member's database.

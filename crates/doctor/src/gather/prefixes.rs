@@ -116,11 +116,15 @@ fn choose(
             && !is_rule_key(&row.prefix)
     };
     let row = space.rows.iter().filter(is_large).filter(can_be_capped).max_by_key(|row| row.prefix.len())?;
+    let own_rule = rules.iter().find(|rule| rule.prefix == row.prefix && !rule.warn_only);
     Some(LargePrefix {
         prefix: Key(row.prefix.to_vec()),
         keys: row.live_keys,
         bytes: row.live_bytes,
         is_capped: rules.iter().any(|rule| caps(rule, row, capacity as u64)),
+        max_keys: own_rule.and_then(|rule| rule.max_keys),
+        write_rate: own_rule.and_then(|rule| rule.write_rate),
+        limits_each_child: own_rule.is_some_and(|rule| rule.each_child),
         quota_bytes,
         in_use_bytes,
         all_live_bytes: total.live_bytes,
@@ -175,6 +179,15 @@ mod tests {
         assert_eq!(choose(&space, &[], 1000, 450), None);
         // At twice their size, records of 600 bytes exceed the quota.
         assert!(choose(&space, &[rule], 1000, 900).is_some_and(|large| !large.is_capped));
+
+        // Only an enforced rate of the same prefix belongs in the printed rule.
+        for (prefix, warn_only, expected) in
+            [("a/", false, Some(2000)), ("a/", true, None), ("a", false, None)]
+        {
+            let rule =
+                QuotaRule { prefix: prefix.into(), write_rate: Some(2000), warn_only, ..Default::default() };
+            assert_eq!(choose(&space, &[rule], 1000, 900).unwrap().write_rate, expected);
+        }
     }
 
     #[test]

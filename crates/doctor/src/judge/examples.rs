@@ -237,6 +237,7 @@ fn runaway(o: &mut Observed, in_use_bytes: u64, all_history_bytes: u64) {
         in_use_bytes,
         all_live_bytes: 1600 << 20,
         all_history_bytes,
+        ..LargePrefix::default()
     }));
 }
 
@@ -1054,6 +1055,31 @@ fn keys_are_deleted_for_a_rule_only_if_compaction_cannot_free_the_space() {
         no_space(o);
     });
     assert!(history.next.contains("quota set --wait") && !history.next.contains(" del "), "{}", history.next);
+}
+
+#[test]
+fn the_printed_rule_keeps_the_existing_limits() {
+    let changes: [Change; 2] = [|_| {}, no_space];
+    for change in changes {
+        for limits_each_child in [false, true] {
+            let mut observed = healthy();
+            runaway(&mut observed, 1800 << 20, 0);
+            change(&mut observed);
+            let Seen::Known(Some(large)) = &mut observed.large_prefix else { panic!("no large prefix") };
+            large.max_keys = Some(9_000_000);
+            large.write_rate = Some(10_240);
+            large.limits_each_child = limits_each_child;
+
+            let next = judge(&observed)
+                .into_iter()
+                .find(|finding| finding.cause.code == "large-prefix")
+                .unwrap()
+                .next;
+            let keeps_limits = next.contains(" --max-keys 9000000 --write-rate 10240 --max-bytes ");
+            assert_eq!(keeps_limits, !limits_each_child, "{next}");
+            assert_eq!(next.contains("--max-bytes"), keeps_limits, "{next}");
+        }
+    }
 }
 
 #[test]

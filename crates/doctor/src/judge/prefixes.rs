@@ -31,6 +31,9 @@ const NAMED: usize = 5;
 /// The shell reads the revision when it runs the command, so that the compaction includes keys that were just deleted.
 const COMPACT: &str = "etcdctl compaction --physical \"$(etcdctl get doctor -w fields | awk '/^\"Revision\"/ { print $3 }')\" \
     # discards all history; fails harmlessly if the cluster has already done that";
+/// A prefix has one rule, so a limit on the total would remove the limits of all children.
+const REVIEW_CHILD_RULE: &str = "etcdctl quota list # then lower the limits for each child with etcdctl quota set --each-child, \
+    and repeat the rule's other limits";
 
 pub(super) fn judge(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::from_iter(large(observed));
@@ -77,12 +80,23 @@ fn large(observed: &Observed) -> Option<Finding> {
     // The size of the records that would fill the quota.
     let capacity = large.quota_bytes as f64 / overhead;
     let limit = size((capacity * LARGE_PART) as u64).replace(' ', "");
-    let set = |flags: &str| format!("etcdctl quota set {flags}--max-bytes {limit} {}", prefix.words());
+    // `quota set` replaces the whole rule, so the command repeats its other limits.
+    let max_keys = large.max_keys.map(|count| format!("--max-keys {count} ")).unwrap_or_default();
+    let write_rate = large.write_rate.map(|rate| format!("--write-rate {rate} ")).unwrap_or_default();
+    let set = |flags: &str, ending: &str| {
+        if large.limits_each_child {
+            return REVIEW_CHILD_RULE.to_owned();
+        }
+        format!(
+            "etcdctl quota set {flags}{max_keys}{write_rate}--max-bytes {limit} {} {ending}",
+            prefix.words()
+        )
+    };
     let inspect =
         format!("etcdctl get --prefix --keys-only --limit 20 {} # see what the keys are", prefix.words());
     let (level, steps) = match is_full(observed) {
         false => {
-            let mut steps = vec![inspect, format!("{} # refuses new keys under this prefix", set(""))];
+            let mut steps = vec![inspect, set("", "# refuses new keys under this prefix")];
             if large.all_history_bytes as f64 >= capacity * MUCH_HISTORY {
                 steps.push(COMPACT.to_owned());
             }
@@ -91,8 +105,7 @@ fn large(observed: &Observed) -> Option<Finding> {
         true => {
             // A rule is a key, so the alarm refuses it too. The command starts first, because the client that filled the
             // database may take the freed space faster than a person can type.
-            let mut steps =
-                vec![format!("{} & # stores the rule as soon as writes work again", set("--wait "))];
+            let mut steps = vec![set("--wait ", "& # stores the rule as soon as writes work again")];
             let live = large.all_live_bytes as f64;
             if live > capacity * AFTER_COMPACTION {
                 steps.push(inspect);
@@ -136,7 +149,7 @@ fn reached(observed: &Observed, counter: &str, text: &str) -> Option<Finding> {
     let mut names: Vec<_> = counts.keys().take(NAMED).map(|label| format!("\"{label}\"")).collect();
     names.extend((counts.len() > NAMED).then(|| format!("{} more", counts.len() - NAMED)));
     let rules = if counts.len() == 1 { "rule" } else { "rules" };
-    let next = "etcdctl quota list # then fix the client, or raise the limit with etcdctl quota set";
+    let next = "etcdctl quota list # then fix the client, or raise the limit with etcdctl quota set, and repeat the rule's other limits";
     (!counts.is_empty()).then(|| {
         Finding::warning(
             "prefix-quota-reached",
