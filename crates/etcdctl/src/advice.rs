@@ -11,6 +11,9 @@ use etcdutl::program::as_invoked;
 /// The prefix of every hint line.
 const PREFIX: &str = "hint: ";
 
+/// Follows the server's error if a member refuses to list the quota rules.
+pub const QUOTA_NEEDS_ROOT: &str = "listing quota rules requires the root role";
+
 /// Substrings of messages, each with the hint to print. The first matching row is used.
 ///
 /// A hint states only what the message shows. Anything else is worded as a possibility, or as something to check.
@@ -96,7 +99,7 @@ static ERRORS: Table = &[
     ),
     (
         &[prefix_quota::REFUSAL],
-        "The write was not applied, and other prefixes are not affected. To see the rule and its use, run: etcdctl quota list",
+        "The write was not applied, and other prefixes are not affected. To see the rule and its use, run as root: etcdctl quota list",
     ),
     (
         &["etcdserver: request timed out"],
@@ -147,6 +150,7 @@ static ERRORS: Table = &[
         &["user name not found"],
         "The user does not exist. With --cert and without --user, the certificate's common name (CN) must be a user too. To see the users, run as root: etcdctl user list",
     ),
+    (&[QUOTA_NEEDS_ROOT], "Run the command as root, or ask the cluster's administrator for the limits."),
     (
         &["etcdserver: permission denied"],
         "With --cert and without --user, the user is the certificate's common name (CN), and may not exist. To see the user's permissions, run: etcdctl user get NAME --detail",
@@ -311,6 +315,8 @@ mod tests {
         assert!(!hint("remote error: tls: protocol version not supported").contains("your certificate"));
         assert!(hint("remote error: tls: unknown certificate authority").contains("your certificate"));
         assert!(!hint("proxy p:8: connection refused").contains("the member runs"));
+        let denied = about(&format!("etcdserver: permission denied: {QUOTA_NEEDS_ROOT}")).unwrap();
+        assert!(denied.contains("as root") && !denied.contains("exist"), "{denied}");
 
         check("s3://bucket: cannot list log/: connection refused", &[], &[]);
         check("s3://bucket: cannot list log/: certificate signed by unknown authority", &[], &[]);

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::rules::Listing;
+use crate::advice::QUOTA_NEEDS_ROOT;
 use crate::failure::{ERROR, Failure};
 use crate::session::Settings;
 
@@ -39,7 +40,13 @@ enum Answer {
 
 impl Members {
     pub async fn ask(settings: &Settings, client: &Client) -> Result<Self, Failure> {
-        let mut first = rules(&settings.limited(client)).await?;
+        let mut first = rules(&settings.limited(client)).await.map_err(|error| {
+            if error.code() == Some(Code::PermissionDenied) {
+                Failure::new(ERROR, format!("{error}: {QUOTA_NEEDS_ROOT}"))
+            } else {
+                Failure::from(error)
+            }
+        })?;
         let list = settings.limited(client).call(pb::MemberListRequest { linearizable: false }).await?;
         let (mut all, mut asked) = (Vec::new(), JoinSet::new());
         for member in list.members.into_iter().filter(|member| !member.is_learner) {
