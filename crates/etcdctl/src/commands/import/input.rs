@@ -77,6 +77,16 @@ impl Input {
                 quote(source_prefix)
             )));
         };
+        // `--source-prefix /app --prefix /shop/ --prune` would write `/shop//name`, and delete `/shop/name`.
+        let lacks_separator =
+            source_prefix.last().is_some_and(u8::is_ascii_alphanumeric) && name.starts_with(b"/");
+        if lacks_separator && self.prefix.ends_with(b"/") {
+            return Err(Failure::arguments(format!(
+                "the key {} would get a second slash after --prefix: end --source-prefix with /",
+                quote(&key)
+            )));
+        }
+
         let target = Bytes::from([&self.prefix[..], name].concat());
         if target.is_empty() {
             return Err(invalid(format!(
