@@ -444,6 +444,10 @@ impl Bench<'_> {
         results: &mut Results,
         measure: impl Fn(usize) -> anyhow::Result<Figures>,
     ) -> anyhow::Result<()> {
+        if self.plan.scale.only_b {
+            bail!("the scenario {name} compares two servers: leave out --only-b");
+        }
+
         for round in 0..rounds {
             for which in 0..2 {
                 let figures = measure(which).with_context(|| {

@@ -52,9 +52,9 @@ pub struct ScaleSettings {
     /// After large-objects and many-objects, start A on B's data and compare the hashes.
     #[arg(long)]
     roll_back: bool,
-    /// Do not run these scenarios for A.
+    /// Do not run the large stores and the sustained loads for A.
     #[arg(long)]
-    only_b: bool,
+    pub(super) only_b: bool,
 }
 
 impl ScaleSettings {
