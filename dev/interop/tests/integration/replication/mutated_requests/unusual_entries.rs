@@ -47,7 +47,13 @@ fn etcdutl(member: &Member, args: &[&str]) -> anyhow::Result<String> {
 /// files, and that the tools read both members' files.
 fn applied_by_retcd(version: &str, calls: &[Call]) -> anyhow::Result<State> {
     let retcd = subject_as(version);
-    let mut cluster = Cluster::start(&[&upstream(version), &retcd], FLAGS)?;
+    let mut cluster = Cluster::start_with(&[&upstream(version), &retcd], FLAGS, |number, member| {
+        // etcd needs seconds of CPU time to encode a deep transaction, and its request timeout grows with this flag.
+        if number == 0 {
+            member.add_args(&["--election-timeout=30000"]);
+        }
+        Ok(())
+    })?;
     block_on(async {
         let connection = Connection::open(&cluster.members[0]).await?;
         for (name, request) in calls {
@@ -66,6 +72,7 @@ fn applied_by_retcd(version: &str, calls: &[Call]) -> anyhow::Result<State> {
 
     cluster.members.iter_mut().try_for_each(Member::kill)?;
     cluster.members[0].use_program(&retcd);
+    cluster.members[0].add_args(FLAGS);
     cluster.members.iter_mut().try_for_each(Member::spawn)?;
     cluster.members.iter_mut().try_for_each(Member::wait_serving)?;
     ensure!(state(&cluster.members)? == expected);
