@@ -47,6 +47,12 @@ pub async fn import(session: &mut Session) -> Result<(), Failure> {
     if prunes && flags.bytes("prefix").is_empty() {
         return Err(Failure::arguments("--prune requires a --prefix that is not empty"));
     }
+    // `--prefix /app` would also prune `/apple/`.
+    if prunes && flags.bytes("prefix").last().is_some_and(u8::is_ascii_alphanumeric) {
+        return Err(Failure::arguments(
+            "--prune would also delete the keys of longer prefixes than --prefix: end it with a separator, such as /",
+        ));
+    }
 
     let is_dry_run = flags.bool(DRY_RUN.name);
     let lists_keys = is_dry_run || flags.bool("keys");

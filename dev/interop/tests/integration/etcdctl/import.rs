@@ -191,6 +191,8 @@ fn bad_input_is_refused_before_the_first_write() -> anyhow::Result<()> {
         (128, &whole[..], "--prefix=a/ --prune", "pass --yes"),
         (128, &whole[..], "--source-prefix=a/", "requires --prefix"),
         (128, &whole[..], "--source-prefix=a/ --prefix=b --prune --yes", "end it with a separator"),
+        (128, &whole[..], "--source-prefix=a/ --prefix=b", "names are appended"),
+        (128, &whole[..], "--prefix=a --prune --yes", "longer prefixes"),
         (128, &whole[..], "--source-prefix=a --prefix=b/ --prune --yes", "end --source-prefix with /"),
     ] {
         assert_has(&import(&member, code, input, flags)?, expected);
