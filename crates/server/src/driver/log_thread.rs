@@ -62,23 +62,52 @@ pub struct LogWriter {
     pub prepare: crossbeam_channel::Sender<()>,
     /// The member's metrics.
     pub metrics: Arc<Metrics>,
+    /// Turns each WAL write or snapshot into an ordered list of steps, and decides when a commit index is due.
+    rules: WalPlanner,
+    /// Whether the wal thread will ask `rules` for the deadline again without being woken.
+    is_watched: bool,
 }
 
 impl LogWriter {
     /// Wraps the WAL and starts the preallocation thread, which exits when the writer is dropped.
-    pub(crate) fn start(wal: Wal, metrics: Arc<Metrics>) -> io::Result<(Arc<Mutex<Self>>, JoinHandle<()>)> {
+    pub(crate) fn start(
+        wal: Wal,
+        snapshot_index: u64,
+        metrics: Arc<Metrics>,
+    ) -> io::Result<(Arc<Mutex<Self>>, JoinHandle<()>)> {
         let preparer = wal.preparer();
         let (prepare, requests) = bounded(1);
         let thread = spawn("wal-prepare", move || prepare_space(preparer, &requests))?;
         let _ = prepare.try_send(());
-        Ok((Arc::new(Mutex::new(Self { wal, prepare, metrics })), thread))
+
+        let rules = WalPlanner::new(snapshot_index);
+        Ok((Arc::new(Mutex::new(Self { wal, prepare, metrics, rules, is_watched: false })), thread))
+    }
+
+    /// Performs [`member::machine::Action::Write`] as a round of its own. The wal thread writes the commit index that
+    /// this leaves in the buffer.
+    ///
+    /// # Errors
+    /// The write or the fsync failed, so the state on disk is unknown.
+    pub(super) fn write_directly(&mut self, persist: &Persist, common: &Common) -> Result<(), wal::Error> {
+        let start = common.clock.now();
+        self.persist(persist)?;
+        let end = common.clock.now();
+        self.rules.round_ended(&self.wal, end.saturating_sub(start));
+
+        if self.rules.sync_deadline(&self.wal, end).is_some() && !self.is_watched {
+            self.is_watched = true;
+            // A closed queue means that the member is stopping.
+            let _ = common.to_log.send(LogWork::Wake);
+        }
+        Ok(())
     }
 
     /// Appends to the WAL and calls fsync. The contents of `persist` are durable when this returns.
     ///
     /// # Errors
     /// The write or the fsync failed, so the state on disk is unknown.
-    pub fn persist(&mut self, persist: &Persist) -> Result<(), wal::Error> {
+    fn persist(&mut self, persist: &Persist) -> Result<(), wal::Error> {
         member::log::assert_continues(&self.wal, persist);
 
         let start = Instant::now();
@@ -106,13 +135,19 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes the buffered commit index, if there is one.
-    fn write_commit_index(&mut self, write: CommitWrite) -> Result<(), wal::Error> {
-        if self.wal.buffered_bytes() == 0 {
-            return Ok(());
-        }
+    /// Returns the time until which the wal thread may sleep.
+    fn watch(&mut self, now: Duration) -> Option<Duration> {
+        let deadline = self.rules.sync_deadline(&self.wal, now);
+        self.is_watched = deadline.is_some();
+        deadline
+    }
 
-        self.write_buffer(write)
+    /// Writes the buffered commit index if it is due at `time`. A direct write may have postponed the deadline.
+    fn write_commit_index(&mut self, time: Duration) -> Result<(), wal::Error> {
+        match self.rules.sync_deadline(&self.wal, time) {
+            Some(deadline) if deadline <= time => self.write_buffer(self.rules.commit_write()),
+            _ => Ok(()),
+        }
     }
 
     fn write_buffer(&mut self, write: CommitWrite) -> Result<(), wal::Error> {
@@ -168,8 +203,6 @@ pub struct LogThread {
     pub work: Receiver<LogWork>,
     /// Directory of `.snap` files.
     pub snap_dir: PathBuf,
-    /// Turns each WAL write or snapshot into an ordered list of steps for this thread to perform.
-    pub rules: WalPlanner,
     /// The database, whose commits wait for the WAL.
     pub backend: Backend,
     /// The state shared by all threads of the member.
@@ -205,8 +238,8 @@ impl LogThread {
                     self.backend.set_durable_index(u64::MAX);
                     continue;
                 }
-                LogWork::Snapshot(snapshot) => self.rules.save(snapshot),
-                LogWork::Persist(first) => self.rules.write(first),
+                LogWork::Snapshot(snapshot) => self.log.lock().rules.save(snapshot),
+                LogWork::Persist(first) => self.log.lock().rules.write(first),
             };
             later = self.gather(&mut round);
 
@@ -220,7 +253,9 @@ impl LogThread {
                     end = self.common.clock.now();
                 }
             }
-            self.rules.round_ended(&self.log.lock().wal, end.saturating_sub(start));
+
+            let LogWriter { wal, rules, .. } = &mut *self.log.lock();
+            rules.round_ended(wal, end.saturating_sub(start));
         }
         Ok(())
     }
@@ -239,7 +274,7 @@ impl LogThread {
             }
 
             let now = self.common.clock.now();
-            let deadline = self.rules.sync_deadline(&self.log.lock().wal, now);
+            let deadline = self.log.lock().watch(now);
             let Some(deadline) = deadline.filter(|_| taken.is_none()) else {
                 return Ok(taken.or_else(|| self.work.recv()));
             };
@@ -247,11 +282,11 @@ impl LogThread {
             let asleep_at = Instant::now();
             let received = self.work.recv_until(asleep_at + deadline.saturating_sub(now));
             if let Some(queued_at) = self.work.take_deferred_at() {
-                self.rules.commit_queued(now + queued_at.saturating_duration_since(asleep_at));
+                self.log.lock().rules.commit_queued(now + queued_at.saturating_duration_since(asleep_at));
             }
 
             match received {
-                Err(RecvError::Timeout) => self.log.lock().write_commit_index(self.rules.commit_write())?,
+                Err(RecvError::Timeout) => self.log.lock().write_commit_index(deadline)?,
                 received => return Ok(received.ok()),
             }
         }
@@ -353,15 +388,50 @@ mod tests {
         }
     }
 
+    /// The thread that writes the WAL.
+    #[derive(Clone, Copy)]
+    enum Writer {
+        WalThread,
+        RaftThread,
+    }
+
     #[test]
     fn the_last_commit_index_survives_a_power_failure_without_another_write() {
-        assert_eq!(commit_index_after_crash(Duration::from_millis(1), Survival::Nothing, |_| {}), 1);
+        for by in [Writer::WalThread, Writer::RaftThread] {
+            assert_eq!(commit_index_after_crash(by, Duration::from_millis(1), Survival::Nothing, |_| {}), 1);
+        }
+    }
+
+    #[test]
+    fn direct_writes_in_quick_succession_cause_no_extra_fsync() {
+        let clock = SteppingClock { step: Duration::from_millis(10), readings: AtomicU32::new(0) };
+        let (common, mut work) = Common::new(Arc::new(SimDisk::new()), Arc::new(clock), MemberId(1));
+        let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
+        let wal = Wal::create(common.disk.clone(), Path::new("wal"), b"", options).unwrap();
+        let mut log = writer(wal, &common);
+
+        let mut deadlines = Vec::new();
+        for index in 1..=2 {
+            for persist in entry_and_commit(index) {
+                log.write_directly(&persist, &common).unwrap();
+            }
+            deadlines.push(log.watch(common.clock.now()).unwrap());
+        }
+
+        assert!(matches!(work.log.try_recv(), Some(LogWork::Wake)));
+        assert!(work.log.try_recv().is_none());
+        for (deadline, durable_commit) in deadlines.into_iter().zip([1, 2]) {
+            log.write_commit_index(deadline).unwrap();
+            assert_eq!(log.wal.durable_commit(), durable_commit);
+        }
     }
 
     #[test]
     fn on_a_slow_disk_the_last_commit_index_is_written_without_an_fsync() {
-        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Everything, |_| {}), 1);
-        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Nothing, |_| {}), 0);
+        for by in [Writer::WalThread, Writer::RaftThread] {
+            assert_eq!(commit_index_after_crash(by, Duration::from_secs(1), Survival::Everything, |_| {}), 1);
+            assert_eq!(commit_index_after_crash(by, Duration::from_secs(1), Survival::Nothing, |_| {}), 0);
+        }
     }
 
     #[test]
@@ -373,7 +443,7 @@ mod tests {
         };
 
         for sync_time in [1, 1000].map(Duration::from_millis) {
-            assert_eq!(commit_index_after_crash(sync_time, Survival::Nothing, respond), 1);
+            assert_eq!(commit_index_after_crash(Writer::WalThread, sync_time, Survival::Nothing, respond), 1);
         }
     }
 
@@ -403,7 +473,7 @@ mod tests {
             let options = wal::Options { segment_bytes: 1 << 20, no_sync: false };
             let wal = Wal::create(common.disk.clone(), Path::new("wal"), b"", options).unwrap();
             let mut preparer = wal.preparer();
-            let mut log = LogWriter { wal, prepare: bounded(1).0, metrics: common.metrics.clone() };
+            let mut log = writer(wal, &common);
 
             let entry = |index| Entry { index, term: 1, data: vec![1u8; len].into(), ..Entry::default() };
             let batch: Vec<_> = (1..=count).map(entry).collect();
@@ -417,19 +487,36 @@ mod tests {
         }
     }
 
-    fn commit_index_after_crash(sync_time: Duration, survival: Survival, before_crash: fn(&Common)) -> u64 {
+    fn writer(wal: Wal, common: &Common) -> LogWriter {
+        let (prepare, metrics) = (bounded(1).0, common.metrics.clone());
+        LogWriter { wal, prepare, metrics, rules: WalPlanner::new(0), is_watched: false }
+    }
+
+    /// Returns the write of an entry, and the write of its commit index.
+    fn entry_and_commit(index: u64) -> [Persist; 2] {
+        let entry = Entry { index, term: 1, ..Entry::default() };
+        [(vec![entry], index - 1), (Vec::new(), index)].map(|(entries, commit)| {
+            let hard_state = Some(HardState { term: 1, vote: 0, commit });
+            Persist { number: index + commit, entries, hard_state, snapshot: None }
+        })
+    }
+
+    fn commit_index_after_crash(
+        by: Writer,
+        sync_time: Duration,
+        survival: Survival,
+        before_crash: fn(&Common),
+    ) -> u64 {
         let clock = SteppingClock { step: sync_time, readings: AtomicU32::new(0) };
         let disk = SimDisk::new();
         let (common, mut work) = Common::new(Arc::new(disk.clone()), Arc::new(clock), MemberId(1));
         let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
         let wal = Wal::create(common.disk.clone(), Path::new("wal"), b"", options).unwrap();
-        let log =
-            Arc::new(Mutex::new(LogWriter { wal, prepare: bounded(1).0, metrics: common.metrics.clone() }));
+        let log = Arc::new(Mutex::new(writer(wal, &common)));
         let thread = LogThread {
             log: log.clone(),
             work: work.log,
             snap_dir: PathBuf::new(),
-            rules: WalPlanner::new(0),
             backend: Backend::open(common.disk.clone(), Path::new("db"), backend::Options::default())
                 .unwrap(),
             common: common.clone(),
@@ -437,14 +524,14 @@ mod tests {
         let thread = std::thread::spawn(|| thread.run());
         let deadline = Instant::now() + TIMEOUT;
 
-        let entry = Entry { index: 1, term: 1, ..Entry::default() };
-        for (number, entries, commit) in [(1, vec![entry], 0), (2, Vec::new(), 1)] {
-            let hard_state = Some(HardState { term: 1, vote: 0, commit });
-            common
-                .to_log
-                .send(LogWork::Persist(Persist { number, entries, hard_state, snapshot: None }))
-                .unwrap();
-            work.raft.recv_until(deadline).unwrap();
+        for persist in entry_and_commit(1) {
+            match by {
+                Writer::WalThread => {
+                    common.to_log.send(LogWork::Persist(persist)).unwrap();
+                    work.raft.recv_until(deadline).unwrap();
+                }
+                Writer::RaftThread => log.lock().write_directly(&persist, &common).unwrap(),
+            }
         }
         while log.lock().wal.buffered_bytes() > 0 {
             assert!(Instant::now() < deadline, "the commit index stays in memory");

@@ -383,7 +383,7 @@ impl RaftLoop {
                     Action::Write(persist) => {
                         // No tick reports this write, because it blocks this thread.
                         self.publish.write_pending_since(Some(Instant::now()));
-                        self.log.lock().persist(&persist)?;
+                        self.log.lock().write_directly(&persist, &self.common)?;
                         self.publish.write_pending_since(None);
                         self.step(Event::Persisted(persist.number))?;
                     }

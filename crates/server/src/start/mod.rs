@@ -336,12 +336,11 @@ fn assemble(
 
     // The log thread.
     let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
-    let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;
+    let (log, preparer) = LogWriter::start(parts.wal, parts.snapshot_index, common.metrics.clone())?;
     let log_thread = LogThread {
         log: log.clone(),
         work: work.log,
         snap_dir: setup.snap_dir(),
-        rules: member::log::WalPlanner::new(parts.snapshot_index),
         backend: parts.backend.clone(),
         common: common.clone(),
     };

@@ -56,14 +56,20 @@ pub(super) struct Log {
     wakes_at: Duration,
     /// Whether the writer is idle until that time.
     awaits_deadline: bool,
-    /// The sequence number of the WAL write that the Raft loop is performing itself, if any. The loop is blocked until
-    /// that write is durable.
-    own: Option<u64>,
+    /// The WAL write that the Raft loop is performing itself, if any. The loop is blocked until that write is durable.
+    own: Option<OwnWrite>,
     /// Entries that are written but not yet synced.
     unsynced: Vec<Logged>,
     /// The entry that [`Bug::LoseLastLogRecord`] is holding back.
     held: Option<Entry>,
     responses: HeldResponses<HeldResponse>,
+}
+
+/// A write that the Raft loop performs itself.
+#[derive(Debug)]
+struct OwnWrite {
+    number: u64,
+    takes: Duration,
 }
 
 impl Log {
@@ -279,18 +285,22 @@ impl Node {
     ) -> Result<(), StopReason> {
         let (number, logged) = (persist.number, with_terms(running, &persist));
         if !self.append(running, ctx, persist, logged)? {
-            return Ok(running.member.step(ctx.instant(ctx.now), Input::Persisted(number))?);
+            running.member.step(ctx.instant(ctx.now), Input::Persisted(number))?;
+            return self.log_next(running, ctx);
         }
-        running.log.own = Some(number);
+
         let latency = self.sync_latency(ctx);
+        running.log.own = Some(OwnWrite { number, takes: Duration::from_micros(latency) });
         self.after(ctx, latency, Action::Written);
         Ok(())
     }
 
     /// Resumes the Raft loop when its own WAL write has completed.
     pub(super) fn written(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
-        let Some(number) = running.log.own.take() else { return Ok(()) };
+        let Some(OwnWrite { number, takes }) = running.log.own.take() else { return Ok(()) };
         self.sync(running, ctx)?;
+        running.log.rules.round_ended(&running.wal, takes);
+
         running.member.step(ctx.instant(ctx.now), Input::Persisted(number))?;
         self.drive(running, ctx)?;
         let waiting = std::mem::take(&mut running.deferred_inputs);
