@@ -12,7 +12,7 @@ use gotext::quote;
 use keyexport::Entry;
 use prefix_quota::is_rule_key;
 
-use super::{directory, invalid, unreadable};
+use super::{directory, ends_in_separator, invalid, is_separator, lacks_separator, unreadable};
 use crate::commands::revert::plan::Skip;
 use crate::failure::Failure;
 
@@ -46,8 +46,8 @@ impl Input {
             if is_renamed || is_directory { flags.bytes("source-prefix") } else { prefix.clone() };
 
         // `--prefix /app --prune` would write `/appname`, and delete `/app/name`.
-        let appends_names = is_directory || source_prefix.last().is_some_and(u8::is_ascii_punctuation);
-        if appends_names && prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
+        let appends_names = is_directory || ends_in_separator(&source_prefix);
+        if appends_names && lacks_separator(&prefix) {
             return Err(Failure::arguments(format!(
                 "names are appended to --prefix {}: end it with a separator, such as /",
                 quote(&prefix)
@@ -78,12 +78,12 @@ impl Input {
             )));
         };
         // `--source-prefix /app --prefix /shop/ --prune` would write `/shop//name`, and delete `/shop/name`.
-        let lacks_separator =
-            source_prefix.last().is_some_and(u8::is_ascii_alphanumeric) && name.starts_with(b"/");
-        if lacks_separator && self.prefix.ends_with(b"/") {
+        let keeps_separator = lacks_separator(source_prefix) && name.first().is_some_and(is_separator);
+        if keeps_separator && ends_in_separator(&self.prefix) {
             return Err(Failure::arguments(format!(
-                "the key {} would get a second slash after --prefix: end --source-prefix with /",
-                quote(&key)
+                "the key {} would get a second separator after --prefix: end --source-prefix with {}",
+                quote(&key),
+                quote(&name[..1])
             )));
         }
 

@@ -48,7 +48,7 @@ pub async fn import(session: &mut Session) -> Result<(), Failure> {
         return Err(Failure::arguments("--prune requires a --prefix that is not empty"));
     }
     // `--prefix /app` would also prune `/apple/`.
-    if prunes && flags.bytes("prefix").last().is_some_and(u8::is_ascii_alphanumeric) {
+    if prunes && lacks_separator(&flags.bytes("prefix")) {
         return Err(Failure::arguments(
             "--prune would also delete the keys of longer prefixes than --prefix: end it with a separator, such as /",
         ));
@@ -119,6 +119,20 @@ impl Comparison {
             ),
         }
     }
+}
+
+/// A byte above ASCII is no separator, because it may be part of a letter such as `é`.
+fn is_separator(byte: &u8) -> bool {
+    byte.is_ascii() && !byte.is_ascii_alphanumeric()
+}
+
+fn ends_in_separator(prefix: &[u8]) -> bool {
+    prefix.last().is_some_and(is_separator)
+}
+
+/// Unlike `!ends_in_separator`, this is false for an empty prefix.
+fn lacks_separator(prefix: &[u8]) -> bool {
+    !prefix.is_empty() && !ends_in_separator(prefix)
 }
 
 /// The text may quote the input or a file name.
