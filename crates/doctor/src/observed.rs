@@ -317,6 +317,8 @@ pub struct LargePrefix {
     pub write_rate: Option<u64>,
     /// Whether that rule limits each child of the prefix separately.
     pub limits_each_child: bool,
+    /// Whether exactly this prefix has a rule in warn mode, which `quota set` would replace too.
+    pub has_warn_rule: bool,
     /// The member's database quota.
     pub quota_bytes: u64,
     /// The space in use in the member's database.

@@ -125,6 +125,7 @@ fn choose(
         max_keys: own_rule.and_then(|rule| rule.max_keys),
         write_rate: own_rule.and_then(|rule| rule.write_rate),
         limits_each_child: own_rule.is_some_and(|rule| rule.each_child),
+        has_warn_rule: rules.iter().any(|rule| rule.prefix == row.prefix && rule.warn_only),
         quota_bytes,
         in_use_bytes,
         all_live_bytes: total.live_bytes,
@@ -186,7 +187,8 @@ mod tests {
         {
             let rule =
                 QuotaRule { prefix: prefix.into(), write_rate: Some(2000), warn_only, ..Default::default() };
-            assert_eq!(choose(&space, &[rule], 1000, 900).unwrap().write_rate, expected);
+            let large = choose(&space, &[rule], 1000, 900).unwrap();
+            assert_eq!((large.write_rate, large.has_warn_rule), (expected, warn_only));
         }
     }
 

@@ -1083,6 +1083,20 @@ fn the_printed_rule_keeps_the_existing_limits() {
 }
 
 #[test]
+fn quota_advice_names_what_a_new_rule_replaces() {
+    let replacing = first(|o| {
+        runaway(o, 1800 << 20, 0);
+        let Seen::Known(Some(large)) = &mut o.large_prefix else { panic!("no large prefix") };
+        large.has_warn_rule = true;
+    });
+    assert!(replacing.next.ends_with("replaces the prefix's rule in warn mode"), "{}", replacing.next);
+    assert!(!first(|o| runaway(o, 1800 << 20, 0)).next.contains("warn mode"));
+
+    let reached = first(|o| o.counts(0, &rule(50, 3), &rule(50, 4))).next;
+    assert!(reached.contains("--mode") && reached.contains("--each-child"), "{reached}");
+}
+
+#[test]
 fn the_leader_is_defragmented_last() {
     let holes = |o: &mut Observed| {
         o.statuses(|status| (status.size_bytes, status.in_use_bytes) = (500 << 20, 5 << 20));

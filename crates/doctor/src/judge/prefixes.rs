@@ -83,12 +83,13 @@ fn large(observed: &Observed) -> Option<Finding> {
     // `quota set` replaces the whole rule, so the command repeats its other limits.
     let max_keys = large.max_keys.map(|count| format!("--max-keys {count} ")).unwrap_or_default();
     let write_rate = large.write_rate.map(|rate| format!("--write-rate {rate} ")).unwrap_or_default();
+    let loss = if large.has_warn_rule { "; replaces the prefix's rule in warn mode" } else { "" };
     let set = |flags: &str, ending: &str| {
         if large.limits_each_child {
             return REVIEW_CHILD_RULE.to_owned();
         }
         format!(
-            "etcdctl quota set {flags}{max_keys}{write_rate}--max-bytes {limit} {} {ending}",
+            "etcdctl quota set {flags}{max_keys}{write_rate}--max-bytes {limit} {} {ending}{loss}",
             prefix.words()
         )
     };
@@ -149,7 +150,8 @@ fn reached(observed: &Observed, counter: &str, text: &str) -> Option<Finding> {
     let mut names: Vec<_> = counts.keys().take(NAMED).map(|label| format!("\"{label}\"")).collect();
     names.extend((counts.len() > NAMED).then(|| format!("{} more", counts.len() - NAMED)));
     let rules = if counts.len() == 1 { "rule" } else { "rules" };
-    let next = "etcdctl quota list # then fix the client, or raise the limit with etcdctl quota set, and repeat the rule's other limits";
+    let next = "etcdctl quota list # then fix the client, or raise the limit with etcdctl quota set, \
+        and repeat the rule's other limits, its --mode and any --each-child";
     (!counts.is_empty()).then(|| {
         Finding::warning(
             "prefix-quota-reached",

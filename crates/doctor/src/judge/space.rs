@@ -148,7 +148,8 @@ pub(crate) static CAUSES: &[Cause] = &[
                 or more. Clients get the error `prefix quota exceeded` or `prefix write rate exceeded`. Other prefixes \
                 are not affected. A rule in warn mode is reported in the same way, although it refuses nothing.",
         remedy: "Run `etcdctl quota list`. Fix the client that writes under the prefix, or raise the limit with \
-                 `etcdctl quota set`. Deleting keys helps at a limit on keys or bytes, but not at a write rate.",
+                 `etcdctl quota set`. That command replaces the whole rule, so repeat its other limits, its `--mode` and \
+                 any `--each-child`. Deleting keys helps at a limit on keys or bytes, but not at a write rate.",
         brings: &["failed-calls"],
     },
     Cause {
