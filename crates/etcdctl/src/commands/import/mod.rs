@@ -47,11 +47,13 @@ pub async fn import(session: &mut Session) -> Result<(), Failure> {
     if prunes && flags.bytes("prefix").is_empty() {
         return Err(Failure::arguments("--prune requires a --prefix that is not empty"));
     }
-    // `--prefix /app` would also prune `/apple/`.
-    if prunes && lacks_separator(&flags.bytes("prefix")) {
-        return Err(Failure::arguments(
-            "--prune would also delete the keys of longer prefixes than --prefix: end it with a separator, such as /",
-        ));
+    // `--prefix /app` would also prune `/apple/`, and `--source-prefix /ap` would replace `name` by `p/name`.
+    for flag in ["prefix", "source-prefix"] {
+        if prunes && lacks_separator(&flags.bytes(flag)) {
+            return Err(Failure::arguments(format!(
+                "--prune could delete the wrong keys, because --{flag} also matches longer prefixes: end it with a separator, such as /"
+            )));
+        }
     }
 
     let is_dry_run = flags.bool(DRY_RUN.name);
