@@ -273,8 +273,12 @@ impl LogThread {
                 continue;
             }
 
+            // The lock is taken first, because a direct write holds it during an fsync.
+            let mut log = self.log.lock();
             let now = self.common.clock.now();
-            let deadline = self.log.lock().watch(now);
+            let deadline = log.watch(now);
+            drop(log);
+
             let Some(deadline) = deadline.filter(|_| taken.is_none()) else {
                 return Ok(taken.or_else(|| self.work.recv()));
             };
