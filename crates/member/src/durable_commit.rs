@@ -4,8 +4,8 @@
 //! of that file. Here only the client's response waits. Applying continues, so a stalled disk delays no other request and
 //! no expiry of a lease.
 //!
-//! Lease revocations are too frequent for a database commit each. They wait until the WAL has a durable commit index that
-//! covers them.
+//! The response also waits until the WAL has a durable commit index that covers the change, because a damaged database is
+//! rebuilt only up to that index. Lease revocations are too frequent for a database commit each, and wait only for the WAL.
 //!
 //! **Source**: etcd `server/storage/backend/batch_tx.go`, `server/storage/schema/auth.go`, `server/storage/mvcc/kvstore.go`.
 
@@ -32,8 +32,8 @@ pub enum DurableChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     Nothing,
-    /// A commit of everything that has been applied.
-    DatabaseCommit,
+    /// A commit of everything that has been applied, and an fsync of the WAL with at least this commit index.
+    DatabaseCommit(u64),
     /// An fsync of the WAL with at least this commit index.
     CommitIndex(u64),
 }
@@ -56,7 +56,7 @@ impl DurableChange {
     /// as a success.
     pub fn wait(self, status: &RaftStatus) -> Wait {
         match self {
-            Self::InDatabase => Wait::DatabaseCommit,
+            Self::InDatabase => Wait::DatabaseCommit(status.applied.load(Acquire)),
             // The WAL of a cluster's only member is the quorum, so each of its entries is committed.
             Self::Revocation { was_only_member: true } if status.only_member.load(Acquire) => Wait::Nothing,
             Self::Revocation { .. } => Wait::CommitIndex(status.applied.load(Acquire)),
@@ -129,7 +129,7 @@ mod tests {
             InternalRaftRequest { alarm: Some(alarm.into()), ..none() }
         };
 
-        let database = Some(Wait::DatabaseCommit);
+        let database = Some(Wait::DatabaseCommit(0));
         for (request, wait) in [
             (InternalRaftRequest { auth_user_delete: Some(Default::default()), ..none() }, database),
             (

@@ -110,6 +110,14 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
 
+/// In these runs, a single member once restarted with a commit index below an answered request.
+#[test]
+fn a_single_member_knows_what_it_has_answered() {
+    for seed in [1_799_555_071_047, 1_799_570_958_105] {
+        assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "");
+    }
+}
+
 /// Each of these rare seeds once ended with a finding.
 #[test]
 fn seeds_of_earlier_findings_find_nothing() {

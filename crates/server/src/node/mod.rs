@@ -390,10 +390,18 @@ impl Node {
             return result;
         }
 
-        let stored = match change.wait(self.progress()) {
+        let (index, in_database) = match change.wait(self.progress()) {
             Wait::Nothing => return result,
-            Wait::DatabaseCommit => self.inner.commits.commit_and_notify(),
-            Wait::CommitIndex(index) => self.inner.common.sync_commit(index).map_err(|_| Error::Stopped)?,
+            Wait::DatabaseCommit(index) => (index, Some(self.inner.commits.commit_and_notify())),
+            Wait::CommitIndex(index) => (index, None),
+        };
+        let in_wal = self.inner.common.sync_commit(index).map_err(|_| Error::Stopped)?;
+
+        let stored = async {
+            if let Some(in_database) = in_database {
+                in_database.await?;
+            }
+            in_wal.await
         };
         match tokio::time::timeout(self.inner.api.request_timeout, stored).await {
             Ok(Ok(())) => result,

@@ -32,7 +32,7 @@ pub(crate) enum Action {
     /// The Raft loop receives these inputs.
     Inputs(Vec<Input>),
     Commit,
-    /// The database is committed for a response, which is then sent.
+    /// The database is committed for a response, which then waits for the WAL.
     CommitFor(Box<log::HeldResponse>),
     /// The member takes a snapshot.
     Snapshot(DueSnapshot),
@@ -207,10 +207,8 @@ impl Node {
                 Ok(())
             }
             Action::CommitFor(response) => {
-                let log::HeldResponse { index, client, op, answer } = *response;
                 running.backend.commit()?;
-                self.acknowledged.record_durable_change(index);
-                super::serve::reply(ctx, client, op, answer);
+                self.hold_response(running, ctx, *response);
                 Ok(())
             }
             Action::Snapshot(due) => {

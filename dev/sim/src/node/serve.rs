@@ -232,13 +232,11 @@ impl Node {
                     Err(error) => Answer::Refused(error.to_string()),
                 };
                 match change.map_or(Wait::Nothing, |change| change.wait(&running.standing)) {
-                    Wait::DatabaseCommit if ctx.has(Bug::Rule(RuleBug::AnswerBeforeDurableCommit)) => {
+                    Wait::DatabaseCommit(index) if ctx.has(Bug::Rule(RuleBug::AnswerBeforeDurableCommit)) => {
                         // With this bug, the WAL's writer releases the response at once.
-                        let index = running.applied();
                         self.hold_response(running, ctx, HeldResponse { index, client, op, answer });
                     }
-                    Wait::DatabaseCommit => {
-                        let index = running.applied();
+                    Wait::DatabaseCommit(index) => {
                         self.after(
                             ctx,
                             0,
