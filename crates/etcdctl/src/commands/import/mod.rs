@@ -49,7 +49,7 @@ pub async fn import(session: &mut Session) -> Result<(), Failure> {
     }
     // `--prefix /app` would also prune `/apple/`, and `--source-prefix /ap` would replace `name` by `p/name`.
     for flag in ["prefix", "source-prefix"] {
-        if prunes && lacks_separator(&flags.bytes(flag)) {
+        if prunes && flags.is_given(flag) && !ends_in_separator(&flags.bytes(flag)) {
             return Err(Failure::arguments(format!(
                 "--prune could delete the wrong keys, because --{flag} also matches longer prefixes: end it with a separator, such as /"
             )));

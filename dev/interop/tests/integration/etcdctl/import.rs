@@ -194,6 +194,7 @@ fn bad_input_is_refused_before_the_first_write() -> anyhow::Result<()> {
         (128, &whole[..], "--source-prefix=a/ --prefix=b", "names are appended"),
         (128, &whole[..], "--prefix=a --prune --yes", "longer prefixes"),
         (128, &whole[..], "--source-prefix=a --prefix=b/ --prune --yes", "--source-prefix also matches"),
+        (128, &whole[..], "--source-prefix= --prefix=b/ --prune --yes", "--source-prefix also matches"),
         (128, &whole[..], "--source-prefix=a --prefix=b/", "end --source-prefix with \"/\""),
         (128, &whole[..], "--source-prefix=a --prefix=b:", "a second separator"),
         (128, &whole[..], "--source-prefix=a/ --prefix=café", "names are appended"),
