@@ -492,7 +492,8 @@ mod tests {
     }
 
     fn writer(wal: Wal, common: &Common) -> LogWriter {
-        let (prepare, metrics) = (bounded(1).0, common.metrics.clone());
+        let prepare = bounded(1).0;
+        let metrics = common.metrics.clone();
         LogWriter { wal, prepare, metrics, rules: WalPlanner::new(0), is_watched: false }
     }
 
